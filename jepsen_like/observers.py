@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from quorate.core.values.exports import Exports, Factory, declared, is_pool
 from quorate.node import Node
 from quorate.registry.description import description_of
+from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.message import Message
 from quorate.registry.singletons.shards.site import ShardListener, Site
@@ -22,6 +23,12 @@ def owning_nodes(node: Node) -> set[str]:
     for scope in ("strong", "available"):
         owners.update(entry.pid.node for entry in node.registry.peek_names(scope=scope).value)
     return owners
+
+
+def is_in_open_shard(server: object) -> bool:
+    """Whether the shard of this object lets messages in. While it takes back the states of a move, it does not."""
+    runtime = runtime_of(server)
+    return runtime is not None and isinstance(runtime.keeper, Activation) and runtime.keeper.shard.is_open
 
 
 def has_own_work(exports: Iterable[object]) -> bool:

@@ -25,7 +25,6 @@ class _Run:
 
     start: Op
     notes: list[Op] = field(default_factory=list)
-    has_failed_deletion: bool = False  # that runs in the object, but in no code that could make a note
 
     def first(self, *whats: str) -> Op | None:
         return next((note for note in self.notes if note.value["what"] in whats), None)
@@ -34,16 +33,14 @@ class _Run:
         return all(self.start.value[fact] == later.start.value[fact] for fact in ("node", "session"))
 
     def has_cause_to_stop(self) -> bool:
-        has_note = any(note.value["what"] == "failed" or note.value.get("cause") for note in self.notes)
-        return has_note or self.has_failed_deletion
+        return any(note.value["what"] == "failed" or note.value.get("cause") for note in self.notes)
 
 
 def check_restarts(history: History) -> Verdict:
-    """Check that no hook runs around the merge of an object that holds something, that no merge restarts an object unless its
-    `take_over` is slow, and that no object restarts again and again.
+    """Check that no merge restarts an object, and that no object restarts again and again.
 
     Expects the notes of f "tally" that `workloads/tallies.py` makes. A restart is a `take_over` on the node and in the session of the
-    one before. Its causes are an error of the object, also in a deletion, and a `hand_over` that names one.
+    one before. Its causes are an error of the object, and a stop that names one, such as a write that has failed.
     """
     runs: defaultdict[str, list[_Run]] = defaultdict(list)
     for note in history.notes("tally"):
@@ -52,21 +49,11 @@ def check_restarts(history: History) -> Verdict:
             own.append(_Run(note))
         elif own and own[-1].start.value["fence"] == note.value["fence"]:
             own[-1].notes.append(note)
-    for pair in history.pairs("delete"):
-        if pair.outcome == "info" and pair.completed and pair.completed.value == {"error": "RemoteError"}:
-            for run in runs.get(key_of(pair.invoked), ()):
-                handed = run.first("handed over")
-                if handed is not None and pair.invoked.index < handed.index < pair.completed.index:
-                    run.has_failed_deletion = True
-    faults = [note for note in history.observations() if note.f in ("fault", "fault over")]
     problems: list[str] = []
     for key, own in runs.items():
-        problems += [f"{key}: {text}" for text in (*_disturbed_merges(own, faults), *_loops(own))]
+        problems += [f"{key}: {text}" for text in (*_disturbed_merges(own), *_loops(own))]
     starts = sum(map(len, runs.values()))
-    merges = sum(
-        bool(run.start.value["holds"] and run.first("merged")) for own in runs.values() for run in own
-    )
-    return judge("restarts", problems, starts, f"{starts:,} starts; {merges:,} held something as they merged")
+    return judge("restarts", problems, starts, f"{starts:,} starts")
 
 
 def _restarts(runs: Sequence[_Run]) -> Iterator[tuple[_Run, _Run]]:
@@ -76,25 +63,11 @@ def _restarts(runs: Sequence[_Run]) -> Iterator[tuple[_Run, _Run]]:
             yield run, later
 
 
-def _disturbed_merges(runs: Sequence[_Run], faults: Sequence[Op]) -> Iterator[str]:
+def _disturbed_merges(runs: Sequence[_Run]) -> Iterator[str]:
     for run, later in _restarts(runs):
         handed = run.first("handed over")
-        if handed is None or not _is_beside_merge(handed, run, later) or _awaits_repeat(runs, handed):
-            continue
-        start, entries = run.start.value, f"(entries {handed.index} and {later.start.index})"
-        is_new = later.start.value["fence"] != start["fence"]
-        if start["holds"]:
-            yield f"a merge has called hand_over and take_over {entries}, although the object has: {', '.join(start['holds'])}"
-        elif (
-            is_new and not start["is_slow"] and _is_calm(faults, handed, later.start)
-        ):  # a fault may fail the save
-            yield f"a merge has restarted the object {entries}"
-
-
-def _is_calm(faults: Sequence[Op], first: Op, last: Op) -> bool:
-    """Whether each fault that began before the `last` entry was over before the `first`."""
-    begun = sum(note.f == "fault" and note.index < last.index for note in faults)
-    return begun == sum(note.f == "fault over" and note.index < first.index for note in faults)
+        if handed is not None and _is_beside_merge(handed, run, later):
+            yield f"a merge has restarted the object (entries {handed.index} and {later.start.index})"
 
 
 def _is_beside_merge(handed: Op, run: _Run, later: _Run) -> bool:
@@ -104,17 +77,6 @@ def _is_beside_merge(handed: Op, run: _Run, later: _Run) -> bool:
     steps = [note for note in (*run.notes, *later.notes) if note.value["what"] != "saved"]
     whats, place = [note.value["what"] for note in steps], steps.index(handed)
     return whats[place - 1] == "merged" or whats[place + 1 : place + 2] == ["offered"]
-
-
-def _awaits_repeat(runs: Sequence[_Run], now: Op) -> bool:
-    """Whether `reconcile` has raised for a state, and not merged it since. Any object is saved before the repeat."""
-    last = {
-        note.value["parked"]: note.value["what"]
-        for run in runs
-        for note in run.notes
-        if "parked" in note.value and note.index < now.index
-    }
-    return "offered" in last.values()
 
 
 def _loops(runs: Sequence[_Run]) -> Iterator[str]:

@@ -4,7 +4,7 @@ A state is a set of numbered changes. Each change has two halves, a debit and a 
 
     effect   {"owner": str, "change": int, "message": bool}   an instance begins a change; "message": its mailbox has begun it
     saved    [change, ...]                                     these are durable, as far as the library has said
-    handed   [change, ...]                                     `hand_over` returns these
+    handed   [change, ...]                                     `hand_over` may return these
     state    {"owner": str, "debits": [...], "credits": [...], "start": bool}    an instance has this, between two messages
 
 A deletion is a pair of f "delete". If the object retires, the value is {"owner": str, "guarded": bool}. A `guarded` deletion cannot
@@ -25,7 +25,7 @@ from .entries import key_of, text_of
 def check_states(history: History) -> Verdict:
     """Check each state that an object had against the changes, saves and deletions before it. The module lists the entries.
 
-    A change also counts as saved if an instance starts with it, and no `hand_over` has returned it: only the store can have had it.
+    A change also counts as saved if an instance starts with it, and no `hand_over` can have returned it: only the store can have had it.
     The verdict is `unknown` if an object has saved changes, and no state follows any of them.
     """
     objects: dict[str, _Object] = {}

@@ -31,7 +31,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -65,7 +65,6 @@ STATUS_S = 0.1
 WRITE_S = 0.5  # between two background writes
 WRITES = b"jepsen/acknowledged/"
 ATTACHED = b"jepsen/attached"
-COUNT_S = 0.001  # between two requests for the counts of a program that is stopping
 DRAIN_S = 10.0
 EXPORTS_S = 5.0  # for a program that has just started to announce its exports
 SNAPSHOT_AFTER_BYTES = 64_000  # so that a run of a minute has snapshots
@@ -281,32 +280,20 @@ class Agent:
 
     async def _close(self) -> None:
         node, program = self._context.open_node, self._program
-        async with AsyncExitStack() as afterwards:
-            if node is not None and program is not None and await self._awaits_hand_over(node):
-                afterwards.push_async_callback(node.close)
-                afterwards.callback(asyncio.create_task(self._follow_counts(node)).cancel)
-            elif node is not None:
-                await node.close()
-            if program is not None and program.returncode is None:
-                program.terminate()
-                if (code := await program.wait()) not in (0, -signal.SIGTERM, 128 + signal.SIGTERM):
-                    raise ChildProcessError(f"{self._setup.program[0]} exited with code {code} after SIGTERM")
+        if node is not None:
+            if program is not None:
+                await self._report_counts(node)
+            await node.close()
+        if program is not None and program.returncode is None:
+            program.terminate()
+            if (code := await program.wait()) not in (0, -signal.SIGTERM, 128 + signal.SIGTERM):
+                raise ChildProcessError(f"{self._setup.program[0]} exited with code {code} after SIGTERM")
 
-    async def _awaits_hand_over(self, node: Node) -> bool:
-        """Report the counts of the program. Returns whether it has answered, and has a `hand_over` that never ran."""
-        try:
+    async def _report_counts(self, node: Node) -> None:
+        """The counts of a program end with it."""
+        with suppress(QuorateError):
             counts = await ask_counts(node, self._context.layout.server(self._setup.node))
-        except QuorateError:
-            return False
-        self._context.write("counts", self._setup.boot, counts)
-        return any(one.get("hand_over") == 0 for one in counts["classes"].values())
-
-    async def _follow_counts(self, node: Node) -> None:
-        """A program hands its objects over just before it exits, and its counts end with it."""
-        while True:
-            if not await self._awaits_hand_over(node):
-                return
-            await asyncio.sleep(COUNT_S)
+            self._context.write("counts", self._setup.boot, counts)
 
     def _event(self, kind: str, error: Exception | None = None) -> None:
         detail = "" if error is None else f"{type(error).__name__}: {error}"

@@ -88,7 +88,10 @@ class Loss:
 
 
 class DatabaseServer:
-    """A database. Each way takes from half to one and a half times `latency_s`. `statements` counts those it has run."""
+    """A database. `statements` counts those it has run.
+
+    Each way takes from half to one and a half times `latency_s`, and for a node in `jitters_s` up to that much longer.
+    """
 
     def __init__(
         self, clock: Clock, entropy: Entropy, *, latency_s: float = 0.0, notifies: bool = True
@@ -96,6 +99,7 @@ class DatabaseServer:
         self.clock = clock
         self.entropy = entropy
         self.latency_s = latency_s
+        self.jitters_s: dict[str, float] = {}
         self.notifies = notifies
         self.tables = Tables(clock)
         self.statements = 0
@@ -163,6 +167,8 @@ class DatabaseServer:
             silence.held.append(lambda: self.carry(node, call, arrive))
             return
         delay_s = self.latency_s * (0.5 + self.entropy.random())
+        if jitter_s := self.jitters_s.get(node):
+            delay_s += jitter_s * self.entropy.random()
         if (slowness := self.hit("slow", node, call)) is not None:
             delay_s += slowness.delay_s * self.entropy.random()
         self.clock.call_later(delay_s, arrive)

@@ -40,6 +40,12 @@ class Drawn(Singleton[Any]):
         """Take all steps, and return `change`."""
         raise NotImplementedError
 
+    def _perform_now(self, program: Program, change: int) -> int:
+        """`_perform` for a program that awaits nothing."""
+        for step in program.steps:
+            self._take(step, change)
+        return change
+
     async def _do_job(self, at: datetime) -> None:
         raise NotImplementedError
 
@@ -79,7 +85,11 @@ def class_of(
     if shape.reminder is not None:
         members["reminder"] = reminder
     partitioned = FEW_PARTITIONS if shape.has_few_partitions else shape.kind == "partitioned singleton"
-    settings = {"partitioned": partitioned, "idle_after_s": shape.idle_after_s}
+    settings = {
+        "partitioned": partitioned,
+        "idle_after_s": shape.idle_after_s,
+        "copy_every_s": shape.copy_every_s,
+    }
     own = {"__module__": base.__module__, "shape": shape, **attributes}
     return type(name, (base,), members | settings | own, name=known_as)
 
@@ -88,10 +98,7 @@ def _method(number: int, program: Program) -> Callable[..., Any]:
     """The method returns the number of its change."""
 
     def plain(self: Drawn, argument: Any) -> int:
-        change = self._called(number, argument)
-        for step in program.steps:
-            self._take(step, change)
-        return change
+        return self._perform_now(program, self._called(number, argument))
 
     async def awaiting(self: Drawn, argument: Any) -> int:
         return await self._perform(program, self._called(number, argument))

@@ -1,7 +1,7 @@
 """Episodes: recoveries that take longer than any fault of a plan, or need several faults in one order.
 
-A simulated memory workload ends with some of them, which the seed chooses. In each, a diary has a word that is only in its
-memory. What must hold: in the end the diary has each of its words once, unless the episode is one that sets the word aside, and
+A simulated memory workload ends with some of them, which the seed chooses. In most, a diary has a word that is not saved
+yet. What must hold: in the end the diary has each of its words once, unless the episode is one that sets the word aside, and
 nothing stays parked. Each episode also has promises of its own.
 """
 
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from quorate.consensus import VALUE_LIMIT_BYTES, NoQuorum
-from quorate.core import sleep
+from quorate.core import CallError, sleep
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.registry import Name, Parked, Singleton, idempotent
@@ -30,6 +30,7 @@ EXPIRY_CHANCE = 0.7  # with a database; ten minutes of heartbeats between voters
 CALL_S = 60.0
 WAIT_S = 90.0  # enough for five offers, and the starts between them
 HASTE = 4.0  # the rate of all clocks while a state expires
+IDLE_S = 0.5
 BRIEF_S = 1.3  # of a cut that a session survives
 CUT_S = 14.0  # of one that outlasts a new owner's questions, and a route's flushes
 
@@ -42,7 +43,6 @@ class Cues:
     """What happens in the hooks of the diary with this name. The functions get the full name of its node."""
 
     diary: object = None
-    hand_over: Cue | None = None
     reconcile: Cue | None = None
     terminate: Cue | None = None
     take_over: Cue | None = None
@@ -67,8 +67,6 @@ class Diary(Singleton[list[str]]):
             self._cues.take_over(self.pid.node)
 
     def hand_over(self) -> list[str]:
-        if self._cues.hand_over is not None:
-            self._cues.hand_over(self.pid.node)
         return self._words
 
     def reconcile(self, parked: Parked[list[str]]) -> None:
@@ -117,12 +115,6 @@ class Diary(Singleton[list[str]]):
         return self._words
 
 
-class PlainDiary(Diary):
-    """Holds nothing, so it is saved around its merges, and a failed one is undone."""
-
-    terminate = Singleton.terminate  # type: ignore[assignment]  # the default
-
-
 class SharingDiary(Diary):
     """A diary in a partition."""
 
@@ -130,18 +122,24 @@ class SharingDiary(Diary):
 
 
 class HastyDiary(SharingDiary):
-    """Merges nothing."""
+    """Merges nothing, so its replies wait for their saves."""
 
     reconcile = Singleton.reconcile  # type: ignore[assignment]  # the default
 
 
-class IdleDiary(PlainDiary):
-    """An entity that is stopped soon. It holds nothing, so it goes on if that save fails."""
+class IdleDiary(Diary):
+    """An entity that is stopped soon."""
 
-    idle_after_s: ClassVar[float | None] = 0.5
+    idle_after_s: ClassVar[float | None] = IDLE_S
 
 
-DIARIES = (Diary, PlainDiary, SharingDiary, HastyDiary, IdleDiary)
+class BulkyDiary(SharingDiary):
+    """May outgrow a checkpoint."""
+
+    copy_every_s = 5.0
+
+
+DIARIES = (Diary, SharingDiary, HastyDiary, IdleDiary, BulkyDiary)
 
 
 class Episodes:
@@ -185,9 +183,8 @@ class Episodes:
         long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
         long += [self.expired] if sim.has_database and stream.chance(EXPIRY_CHANCE) else []
         chosen += stream.sample(brief, BRIEF)
-        need_undo = self.refused, self.contained
-        chosen += [(episode, PlainDiary if episode in need_undo else Diary) for episode in long]
-        return [*chosen, (self.repeated, Diary), (self.oversized, SharingDiary)]
+        chosen += [(episode, Diary) for episode in long]
+        return [*chosen, (self.repeated, Diary), (self.oversized, BulkyDiary)]
 
     async def play(self, episode: Episode, kind: type[Diary]) -> None:
         """Record the result with f "episode"."""
@@ -200,7 +197,7 @@ class Episodes:
         await self._promise("nothing is parked", lambda: not any(map(self._parked, sim.names)))
         await sim.run_for(BRIEF_S)  # a partition takes a state in before its object merges it
         cues = self._cues
-        cues.hand_over = cues.reconcile = cues.terminate = cues.take_over = cues.reminder = None
+        cues.reconcile = cues.terminate = cues.take_over = cues.reminder = None
         result = {
             "words": await self._call(sim.names[0], Diary.read),
             "expected": expected,
@@ -227,15 +224,22 @@ class Episodes:
         return [FIRST, SECOND]
 
     async def dropped(self) -> list[str]:
-        """The class has no `reconcile`, so the state of the next owner stands."""
-        await self._replace(*await self._begin())
-        return [SECOND]
+        """The class has no `reconcile`, so a word that the owner cannot save is never acknowledged, and is dropped."""
+        absent, other = await self._begin()
+        self._sim.isolate(absent)
+        remembering = self._sim.start(absent, self._calling(absent, Diary.remember, THIRD))
+        await self._call(other, Diary.save, SECOND)
+        (outcome,) = await asyncio.gather(remembering, return_exceptions=True)
+        if not isinstance(outcome, CallError):
+            self._broken.append("the call of the absent owner fails")
+        return [FIRST, SECOND]
 
     async def unsaved(self) -> list[str]:
         """The last save of an idle entity is lost, and its node is cut off for a moment."""
-        self._cues.hand_over, cut = self._cut_once()
         source, _ = await self._begin()
-        await self._lose_what_was_sent(source, cut)
+        await self._sim.run_for(IDLE_S * 0.8)
+        self._sim.isolate(source)
+        await self._lose_what_was_sent(source)
         return [FIRST]
 
     async def refused(self) -> list[str]:
@@ -354,7 +358,8 @@ class Episodes:
         source, target = await self._begin()
         self._cues.terminate, cut = self._cut_once()
         await self._ask_to_move(target)
-        await self._lose_what_was_sent(source, cut)
+        await self._promise("the hook is called", lambda: bool(cut))
+        await self._lose_what_was_sent(source)
         await self._arrival(target)
         return [FIRST]
 
@@ -479,8 +484,7 @@ class Episodes:
 
         return cue, cut
 
-    async def _lose_what_was_sent(self, source: str, cut: list[str]) -> None:
-        await self._promise("the hook is called", lambda: bool(cut))
+    async def _lose_what_was_sent(self, source: str) -> None:
         await self._sim.run_for(BRIEF_S)
         for other in self._sim.names:
             if other != source:

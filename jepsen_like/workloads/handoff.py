@@ -1,14 +1,15 @@
 """The handoff workload: states reach their next owner, in planned moves and after long cuts.
 
 The ledgers of the singletons workload move all the time, with large states, which must arrive whole. Other clients change the objects
-of `tallies.py`, which save only now and then, and whose classes the seed draws. A few of them are also deleted, preferably while a
-state of theirs is parked. In some runs, a deploy raises the `state_version` of half of the classes (`deploys.py`).
+of `tallies.py`, whose classes the seed draws. Some of their methods raise or time out halfway. A few tallies are also deleted, preferably
+while a state of theirs is parked. Others are removed, and immediately created again with a first state. In some runs, a deploy raises the
+`state_version` of half of the classes (`deploys.py`). Simulated nodes have uneven latencies (`latencies.py`).
 
 What must hold:
 
-* Each change that a tally has acknowledged counts once at the end, and none that was deleted does: see `check_merges`.
+* Each change that a tally has acknowledged counts once at the end, and none that was deleted or undone does: see `check_merges`.
 * After the heal and the end of the deploy, no state stays parked.
-* A merge runs no other hook of a tally that holds something, and no tally keeps restarting: see `check_restarts`.
+* A merge restarts no tally, and no tally keeps restarting: see `check_restarts`.
 
 A tally exists only if an operation names it.
 """
@@ -29,25 +30,33 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Name, SingletonConflict, SingletonError
+from quorate.registry import Name, Parked, SingletonConflict, SingletonError
 
 from .base import CLIENTS_PER_NODE, PlannedOp, Skipped, on_all, planned, probe
 from .context import Outcome, RunContext
 from .deploys import NEW, Deploy
 from .drawn_classes import neighbours, note_shapes, with_shapes
-from .shape import ADDS, CALLS, SAVES, Kind, draw_tally, method_name
+from .latencies import make_uneven
+from .pulses import report_pulses
+from .shape import ADDS, CALLS, FAILS, SAVES, Kind, draw_tally, method_name
 from .singletons import KEYS, PADDING, READ_S, READY_S, Ledger, SingletonsWorkload
-from .tallies import MERGING, OFFERED, PEER_S, Addition, Tally, tally_class
+from .tallies import MERGING, OFFERED, PEER_S, Addition, Counted, Tally, TallyObserver, tally_class
 
 CLASSES: dict[str, Kind] = {f"tally/{number}": kind for number, kind in enumerate(get_args(Kind) * 6)}
 """A class has the name of its first object. That object calls only later ones, so that no calls wait for each other."""
 IN_FEW_PARTITIONS = [name for name, kind in CLASSES.items() if kind == "partitioned singleton"][::2]
+RENEWED = [name for name, kind in CLASSES.items() if kind == "partitioned singleton"] + ["tally/0", "tally/3"]
 WITH_NEIGHBOURS = 12  # of the first classes, each has a second object, which may be deleted
 FULL_CHANCE = 0.1  # that a run has a class whose states fill a checkpoint
 
 ADD_S, DELETE_S = 0.8, 2.0
-CALL_SHARE, SAVE_SHARE, MOVE_SHARE, DELETE_SHARE = 0.2, 0.2, 0.006, 0.004  # of the operations on tallies
+CALL_SHARE, SAVE_SHARE, FAIL_SHARE = 0.2, 0.2, 0.04  # of the additions
+MOVE_SHARE, DELETE_SHARE = 0.006, 0.004  # of the operations on tallies
 PUBLISH_RATE, ORPHAN_RATE = 1.0, 1.0  # times the rate of the run; most of these operations are skipped
+RENEW_RATE = (
+    0.1  # likewise; each renewal has a new singleton, so no earlier removal in doubt excuses its losses
+)
+RENEWAL = ("create", "add", "delete") * 2 + ("create", "add")
 REST_S = 12.0  # a new state of a deleted object could keep the old one from coming back
 MIXED_S = 8.0  # after the heal, for which an old node may be offered a state that it cannot read
 MERGED_S = 150.0  # after that, until all states are merged
@@ -71,6 +80,8 @@ def _class_name(key: str) -> str:
 class LargeLedger(Ledger):
     """A ledger whose state is large when it is handed over, so that it differs from its checkpoints."""
 
+    copy_every_s = 10.0
+
     def take_over(self, state: Any) -> None:
         if isinstance(state, dict):
             value = {"whole": state["padding"] == PADDING, "moved": state["from"] != self.pid.node}
@@ -80,6 +91,9 @@ class LargeLedger(Ledger):
 
     def hand_over(self) -> Any:
         return {"ids": self._ids, "padding": PADDING, "from": self.pid.node}
+
+    def reconcile(self, parked: Parked[Any]) -> None:
+        """Each acknowledged id is in a checkpoint, so there is nothing to merge."""
 
 
 class HandoffWorkload(SingletonsWorkload):
@@ -140,7 +154,9 @@ class HandoffWorkload(SingletonsWorkload):
                 return "delete", stream.choice(deletable), None
             value: dict[str, Any] = {"id": next(ids)}
             later = firsts[firsts.index(key) + 1 :] if key in CLASSES else []
-            if later and stream.chance(CALL_SHARE):
+            if stream.chance(FAIL_SHARE):
+                value["fails"] = True
+            elif later and stream.chance(CALL_SHARE):
                 value["peer"] = stream.choice(later)
             elif stream.chance(SAVE_SHARE):
                 value["saves"] = True
@@ -148,6 +164,9 @@ class HandoffWorkload(SingletonsWorkload):
 
         def publication(stream: Stream) -> tuple[str, str, Any]:
             return "publish", stream.choice(firsts), {"id": next(ids)}
+
+        def renewal(stream: Stream) -> tuple[str, str, Any]:
+            return "renew", f"{stream.choice(RENEWED)}/renewed-{next(ids)}", None
 
         ops = list(super().plan(stream, nodes, time_s, rate / 2))
         clients = CLIENTS_PER_NODE * len(nodes)
@@ -159,9 +178,17 @@ class HandoffWorkload(SingletonsWorkload):
             *planned(stream, nodes, time_s, 2.5 * rate, change),
             *planned(stream, nodes, time_s, PUBLISH_RATE * rate, publication),
         ]
-        deletions = planned(stream, nodes, time_s, ORPHAN_RATE * rate, lambda _: ("delete orphan", "", None))
+        deletions = planned(
+            stream, nodes, time_s, ORPHAN_RATE * rate, lambda _: ("delete orphan", "", {"id": next(ids)})
+        )
+        renewals = [
+            replace(op, f=f, value=None if f == "delete" else {"id": next(ids)})
+            for op in planned(stream, nodes, time_s, RENEW_RATE * rate, renewal)
+            for f in RENEWAL
+        ]
         ops += [replace(op, client=op.client + clients) for op in others]
         ops += [replace(op, client=op.client + 2 * clients) for op in deletions]
+        ops += [replace(op, client=op.client + 3 * clients) for op in renewals]
         return tuple(sorted(ops, key=lambda op: op.at_s))
 
     # -- the nodes -----------------------------------------------------------------------------------------
@@ -179,12 +206,13 @@ class HandoffWorkload(SingletonsWorkload):
         self._prepare(context)
         here = self._nodes[node] = context.node(node)
         context.note("world", "disk", node, here.runtime.disk is not None)
+        TallyObserver().join(here)
         self.players.pop(here.name, None)
         context.on(node, self._start_player)
 
     async def _start_player(self, context: RunContext, node: str) -> None:
         async def play(process: Process) -> None:
-            await process.receive()
+            await report_pulses(context, node, here)
 
         here = self._nodes[node]
         self.players[here.name] = here.spawn(play)
@@ -195,6 +223,7 @@ class HandoffWorkload(SingletonsWorkload):
         note_shapes(context, {name: kind.shape for name, kind in self._old.items()})
         if context.real:
             return
+        make_uneven(context.sim, Stream(context.seed, "latencies"))
         for node in context.nodes:
             await context.node(node).ready()  # or the first node to be ready gets all objects
             self._configure(context, node)
@@ -228,22 +257,38 @@ class HandoffWorkload(SingletonsWorkload):
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         here = context.node(node)
         if op.f == "delete orphan":
-            if not here.store.session.valid() or (key := await context.ask(self._next_orphan)) is None:
-                raise Skipped
-            op = replace(op, f="delete", key=key, value={"is_orphan": True})
+            return await self._delete_orphan(context, node, process, op)
         if op.f == "add" and op.key not in CLASSES and await context.ask(self._rests, op.key):
             raise Skipped
         if op.f == "publish" and not self._kind(here, op.key).shape.joins_group:
             raise Skipped
-        action = {"add": self._add, "publish": self._publish, "delete": self._delete}.get(op.f)
-        if action is None:
+        actions = {"add": self._add, "publish": self._publish, "delete": self._delete, "create": self._create}
+        if op.f not in actions:
             return await super().act(context, node, process, op)
-        return await context.operation(process, op.f, op.key, op.value, partial(action, here, op))
+        return await context.operation(process, op.f, op.key, op.value, partial(actions[op.f], here, op))
+
+    async def _delete_orphan(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
+        """A singleton that does not rest afterwards gets a first state, to which its parked state must add nothing."""
+        here = context.node(node)
+        if not here.store.session.valid() or (key := await context.ask(self._next_orphan)) is None:
+            raise Skipped
+        deletion = replace(op, f="delete", key=key, value={"is_orphan": True})
+        if not await self.act(context, node, process, deletion):
+            return False
+        if (
+            op.value is None
+            or self._kind(here, key).shape.kind == "entity"
+            or await context.ask(self._rests, key)
+        ):
+            return True
+        return await self.act(context, node, process, replace(op, f="create", key=key))
 
     async def _add(self, node: Node, op: PlannedOp) -> Outcome:
         addition: Addition = {"id": op.value["id"]}
         method = SAVES if "saves" in op.value else ADDS
-        if "peer" in op.value:
+        if "fails" in op.value:
+            method = FAILS
+        elif "peer" in op.value:
             addition["peer"], method = op.value["peer"], CALLS
         try:
             await self.call(node, op.key, method, addition, ADD_S)
@@ -267,9 +312,17 @@ class HandoffWorkload(SingletonsWorkload):
         except (CallError, SingletonError) as error:
             if op.value is not None and isinstance(error, CallError):
                 self.context.tell(self._delete_again, op.key)
-            has_failed = isinstance(error, CallError) and error.outcome == "no"
-            return "fail" if has_failed else "info", {"error": type(error).__name__}
+            return "fail" if error.outcome == "no" else "info", {"error": type(error).__name__}
         return "ok", None
+
+    async def _create(self, node: Node, op: PlannedOp) -> Outcome:
+        name = Name(self._kind(node, op.key), op.key)
+        state: Counted = {"ids": [op.value["id"]], "merges": []}
+        try:
+            is_created = await node.singletons.create(name, state, timeout_s=DELETE_S)
+        except SingletonConflict as error:  # it was removed, and has not stopped yet
+            return "fail", {**op.value, "error": type(error).__name__}
+        return "ok" if is_created else "fail", op.value
 
     async def call(self, node: Node, key: str, method: int, addition: Addition, within_s: float) -> None:
         ref = await self._find_tally(node, key)
@@ -299,7 +352,7 @@ class HandoffWorkload(SingletonsWorkload):
 
     def orphan(self, context: RunContext, key: str) -> None:
         """The owner of this object has lost its lease. It is usually deleted then, and often left alone afterwards."""
-        if key not in CLASSES and context.stream.chance(0.9):
+        if key in deletable_keys() and context.stream.chance(0.9):
             self._orphans.append(key)
             if context.stream.chance(0.8):
                 self._resting_until_s[key] = context.now + REST_S
@@ -319,7 +372,7 @@ class HandoffWorkload(SingletonsWorkload):
     async def settle(self, context: RunContext) -> None:
         """A failed merge is tried again after a delay, so this reads the tallies until nothing is parked or missing."""
         await super().settle(context)
-        keys = sorted({str(op.key) for op in context.history if op.f in ("add", "tally")})
+        keys = sorted({str(op.key) for op in context.history if op.f in ("add", "create", "tally")})
         if not keys:
             return
         await self._end_deploy(context)
@@ -371,7 +424,7 @@ class HandoffWorkload(SingletonsWorkload):
         verdicts.append(_check_arrivals(history))
         if history.pairs("add"):
             verdicts.append(_check_tallies(history))
-        if history.pairs("add") and history.notes("shape"):  # earlier releases did not record what this needs
+        if history.pairs("add") and history.notes("pulse"):  # earlier releases did not record what this needs
             verdicts.append(check_restarts(history))
         return [with_shapes(verdict, history) for verdict in verdicts], windows
 

@@ -1,6 +1,6 @@
-"""The memory workload: the singletons workload with states, some of them large, that are never checkpointed.
+"""The memory workload: the singletons workload with states, some of them large, that only the library saves.
 
-A notebook keeps its ids only in memory. It sometimes fails to take over, and may take some time to reconcile. Nodes are
+A notebook acknowledges an id while that is only in memory. It sometimes fails to take over, and may take some time to reconcile. Nodes are
 cut off and paused, but their processes do not die. So after all moves, lost sessions and failed starts, each
 acknowledged id must be in its notebook exactly once at the end. A simulated run ends with some `Episodes`.
 """
@@ -41,14 +41,14 @@ class Notebook(Ledger):
             await self.checkpoint(self.hand_over())
 
     async def keep(self, ids: list[int]) -> None:
-        """Do nothing: the ids stay in memory only."""
+        """Do nothing: the ids are saved in the background."""
 
 
 class MemoryWorkload(SingletonsWorkload):
     """The workload that the module docstring describes."""
 
     name = "memory"
-    doc = "calls and moves of singletons that keep large states only in memory"
+    doc = "calls and moves of singletons that acknowledge changes of large states before they are saved"
     fatal = ("kill", "crash", "disk", "rot", "directory", "voter-removed", "restart")
     excuses_losses = False
     moments: ClassVar[tuple[str, ...]] = (

@@ -24,7 +24,7 @@ from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Stream
 from quorate.jepsen_like.simulation.clock import WorldClock
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Name, Singleton, SingletonConflict, SingletonError, Versioned, every
+from quorate.registry import Name, Parked, Singleton, SingletonConflict, SingletonError, Versioned, every
 from quorate.registry.objects.job_machine import ATTEMPTS, SET_BACK_S
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
@@ -63,11 +63,16 @@ class TerminatingLedger(Ledger):
 class HugeLedger(Ledger):
     """What it hands over does not fit into the store."""
 
+    copy_every_s = 10.0
+
     def take_over(self, state: Any) -> None:
         super().take_over(state["ids"] if isinstance(state, dict) else state)
 
     def hand_over(self) -> Any:
         return {"ids": self._ids, "padding": HUGE}
+
+    def reconcile(self, parked: Parked[Any]) -> None:
+        """Each acknowledged id is in a checkpoint, so there is nothing to merge."""
 
 
 class SlowLedger(LedgerInHalves):

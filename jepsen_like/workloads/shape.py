@@ -5,9 +5,10 @@ Given a kind and a way to keep the state, `draw_shape` draws each other dimensio
 * Only a message that is not `@reentrant` may await, or raise, between the two halves of its change.
 * An object that saves before it assigns, assigns immediately afterwards.
 * A `Durable` needs neither checkpoints nor `hand_over`, and only a class with `hand_over` has states to `reconcile`.
+* `hand_over` is a plain `def`. A class with a large state has `reconcile` and `copy_every_s`.
 * An entity has no job, and only a singleton with an owner of its own hands over more than a checkpoint can hold.
 
-`draw_tally` draws the classes of `tallies.py`, which all have `hand_over` and `reconcile`. They differ in what a merge has to leave alone.
+`draw_tally` draws the classes of `tallies.py`, which all have `hand_over`. Most have `reconcile` too.
 """
 
 from dataclasses import dataclass
@@ -29,7 +30,8 @@ LARGE_BYTES, HUGE_BYTES = (
     1_100_000,
 )  # over the limits of a message between nodes, and of a checkpoint
 SLOW_S = 2.5  # a `take_over` that outlasts the patience of its callers
-ADDS, SAVES, CALLS = range(3)  # the methods of a tally
+COPY_EVERY_S = 4.0  # of a large state
+ADDS, SAVES, CALLS, FAILS = range(4)  # the methods of a tally
 
 
 class Verb(StrEnum):
@@ -39,6 +41,7 @@ class Verb(StrEnum):
     SAVE = "save"
     SAVE_FIRST = "checkpoint the change, then assign it"
     RAISE = "raise"
+    TIME_OUT = "time out after {:g} s"
     RETIRE = "retire"
     RETIRE_WITHIN = "retire with a timeout of up to {:g} s"
     EXPIRE = "start a task that retires after {:g} s, unless a call cancels it"
@@ -112,16 +115,18 @@ class Shape:
     padding_bytes: int = 0  # in the result of `hand_over`
     ties: tuple[Tie, ...] = ()
     joins_group: bool = False
-    keep_memory_on: Literal["cluster_error", "any_error"] = "cluster_error"
+    passes_state: bool = True  # to the checkpoints of its ordinary messages
     fills_checkpoint: bool = False  # each of its states is just under the limit
     is_upgraded: bool = False  # a deploy raises its `state_version`
     has_few_partitions: bool = False
 
     @property
-    def may_be_busy(self) -> bool:
-        """Whether it may hold something during a merge. Then a `reconcile` that fails is not undone."""
-        has_calls = any(method.concurrent for method in self.methods)
-        return bool(self.terminate or self.ties or self.job or self.task or has_calls)
+    def copy_every_s(self) -> float | None:
+        return COPY_EVERY_S if self.padding_bytes else None
+
+    @property
+    def saves_before_replies(self) -> bool:
+        return self.durable or (self.hand_over is not None and self.reconcile is None)
 
     @property
     def starts_slowly(self) -> bool:
@@ -142,15 +147,15 @@ class Shape:
         if self.idle_after_s is not None:
             parts.append(f"idle after {self.idle_after_s:g} s")
         if self.padding_bytes:
-            parts.append(f"hands over {self.padding_bytes:,} bytes")
+            parts.append(f"hands over {self.padding_bytes:,} bytes, copied every {COPY_EVERY_S:g} s")
         if self.fills_checkpoint:
             parts.append("its state fills a checkpoint")
         if self.has_few_partitions:
             parts.append("in 64 partitions")
         if self.is_upgraded:
             parts.append("a deploy raises its state_version")
-        if self.keep_memory_on != "cluster_error":
-            parts.append(f"keep_memory_on={self.keep_memory_on}")
+        if not self.passes_state:
+            parts.append("its checkpoints have no argument")
         if self.joins_group:
             parts.append("joins a group")
         parts += [f"holds a {tie}" for tie in self.ties]
@@ -187,7 +192,8 @@ def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
 
     reminder, task = program(0.25, concurrent=False), program(0.25)
     starts = [Step(Verb.REMIND, stream.choice(MOMENTS_S))] * bool(reminder) + [Step(Verb.SPAWN)] * bool(task)
-    sizes = (0, 0, 0, 0, LARGE_BYTES, HUGE_BYTES if kind == "singleton" else 0)
+    reconciles = hands_over and stream.chance(0.6)
+    sizes = (0, 0, 0, LARGE_BYTES, HUGE_BYTES if kind == "singleton" else 0)
     endings = [
         Verb.RAISE,
         Verb.RAISE,
@@ -203,8 +209,8 @@ def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
         durable,
         tuple(_method(stream, starts, last, durable=durable) for last in lasts),
         take_over=hook(not durable or stream.chance(0.5)),
-        hand_over=hook(hands_over),
-        reconcile=hook(hands_over and stream.chance(0.5)),
+        hand_over=Hook(flaky=stream.chance(0.2)) if hands_over else None,
+        reconcile=hook(reconciles),
         terminate=hook(stream.chance(0.3)),
         run=program(0.6 if kind == "entity" and hands_over else 0.12),
         job=program(0.0 if kind == "entity" else 0.5 if durable else 0.2),
@@ -212,7 +218,7 @@ def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
         task=task,
         missed="skip" if stream.chance(0.25) else "once",
         idle_after_s=stream.choice((0.1, 0.5, 2.0, None)) if kind == "entity" else None,
-        padding_bytes=stream.choice(sizes) if hands_over else 0,
+        padding_bytes=stream.choice(sizes) if reconciles else 0,
     )
 
 
@@ -239,16 +245,17 @@ def _method(stream: Stream, starts: list[Step], last: Verb | None, *, durable: b
 
 
 def draw_tally(stream: Stream, kind: Kind, *, fills_checkpoint: bool = False) -> Shape:
-    """Return a class with the methods `ADDS`, `SAVES` and `CALLS`. Each of its programs makes its change in one step.
+    """Return a class with the methods `ADDS`, `SAVES`, `CALLS` and `FAILS`. Each of its programs makes its change in one step.
 
-    A third of these classes hold nothing. Another third hold only one thing, so that nothing else hides its effect on a merge.
+    `FAILS` makes its change, and then raises or times out. Half of the classes do nothing beside their ordinary messages, because the
+    library copies those less often.
     """
-    holdings = stream.choice(("nothing", "one", "any"))
-    only = stream.choice(("terminate", "monitor", "monitor", "timer", "task"))
-    makes_checkpoints = stream.chance(0.75)
+    reconciles = fills_checkpoint or stream.chance(0.7)
+    is_busy = stream.chance(0.5)
+    makes_checkpoints = stream.chance(0.5)
 
-    def holds(share: float, what: str = "") -> bool:
-        return what == only if holdings == "one" else holdings == "any" and stream.chance(share)
+    def busy(share: float) -> bool:
+        return is_busy and stream.chance(share)
 
     def hook(present: bool = True) -> Hook | None:
         return Hook(stream.choice((None, None, None, *MOMENTS_S))) if present else None
@@ -262,32 +269,35 @@ def draw_tally(stream: Stream, kind: Kind, *, fills_checkpoint: bool = False) ->
 
     def method(*later: Step) -> Program:
         wait = [Step(Verb.WAIT, stream.choice(MOMENTS_S[:3]))] if stream.chance(0.2) else []
-        return Program((Step(Verb.ADD), *later, *wait), concurrent=holds(0.1))
+        return Program((Step(Verb.ADD), *later, *wait), concurrent=busy(0.2))
 
-    reminder, task = background(stream.chance(0.2), concurrent=False), background(holds(0.2))
+    reminder, task = background(stream.chance(0.2), concurrent=False), background(busy(0.3))
     starts = [Step(Verb.REMIND, stream.choice((0.02, 0.3, 5.0)))] * bool(reminder)
     starts += [Step(Verb.SPAWN)] * bool(task)
-    has_bug = stream.chance(0.1)
+    raises_after_save = stream.chance(0.1)
+    wait, raise_ = Step(Verb.WAIT, stream.choice(MOMENTS_S)), Step(Verb.RAISE)
+    failure = stream.choice(([raise_], [wait, raise_], [Step(Verb.TIME_OUT, wait.seconds)]))
     return Shape(
         kind,
         durable=False,
         methods=(
             method(),
-            method(*save(1.0), *starts, *[Step(Verb.RAISE)] * has_bug),
+            method(*save(1.0), *starts, *[raise_] * raises_after_save),
             method(Step(Verb.CALL), *save(0.3)),
+            Program((Step(Verb.ADD), *failure)),
         ),
         take_over=Hook(SLOW_S) if stream.chance(0.06) else hook(),
-        hand_over=hook(),
-        reconcile=Hook(stream.choice((0.0, 0.0, 0.005, 0.3))),
-        terminate=hook(holds(0.7, "terminate")),
-        run=background(stream.chance(0.25)),
-        job=background(kind != "entity" and holds(0.3)),
+        hand_over=Hook(),
+        reconcile=Hook(stream.choice((0.0, 0.0, 0.005, 0.3))) if reconciles else None,
+        terminate=hook(stream.chance(0.3)),
+        run=background(busy(0.4)),
+        job=background(kind != "entity" and busy(0.3)),
         reminder=reminder,
         task=task,
         idle_after_s=stream.choice((0.5, 4.0, 4.0, None)) if kind == "entity" else None,
-        ties=tuple(tie for tie in get_args(Tie) if holds(0.3, tie)),
+        ties=tuple(tie for tie in get_args(Tie) if (busy(0.3) if tie == "task" else stream.chance(0.25))),
         joins_group=stream.chance(0.25),
-        keep_memory_on="any_error" if has_bug else "cluster_error",
+        passes_state=stream.chance(0.5),
         fills_checkpoint=fills_checkpoint,
         is_upgraded=stream.chance(0.5),
     )

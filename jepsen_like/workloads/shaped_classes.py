@@ -21,6 +21,7 @@ from .shape import Hook, Program, Shape, Step, Verb, method_name
 
 SENT_S = 0.0003
 FAILURES = 0.25  # the share of the calls of a flaky hook that raise
+READ_FAILURES = 0.03  # the same for `hand_over`, which is called for each message
 
 MIDWAY = "shapes: a message awaits while hand_over would return half of its change"
 SAVING = "shapes: a save is under way"
@@ -189,8 +190,8 @@ class Shaped(Drawn):
 
     # What `class_of` makes the hooks of
 
-    def _may_fail(self, hook: Hook | None) -> None:
-        if hook and hook.flaky and not self.witness.calm and self.witness.context.stream.chance(FAILURES):
+    def _may_fail(self, hook: Hook | None, share: float = FAILURES) -> None:
+        if hook and hook.flaky and not self.witness.calm and self.witness.context.stream.chance(share):
             raise Failure("the hook fails")
 
     def _take_over(self, state: Books | None) -> None:
@@ -249,6 +250,8 @@ class ShapedWithCheckpoints(Shaped):
 
     def _enter(self, side: str, change: int) -> None:
         self._memory[side].append(change)
+        if self.shape.hand_over and side == "debits":
+            self._note("handed", [change])
 
     async def _save(self) -> None:
         await self._checkpoint(self._books())
@@ -270,8 +273,7 @@ class ShapedWithCheckpoints(Shaped):
         super()._take_over(state)
 
     def _hand_over(self) -> Books:
-        self._may_fail(self.shape.hand_over)
-        self._note("handed", self._memory["debits"])
+        self._may_fail(self.shape.hand_over, READ_FAILURES)
         return (
             {**self._books(), "padding": bytes(self.shape.padding_bytes)}
             if self.shape.padding_bytes
@@ -279,17 +281,16 @@ class ShapedWithCheckpoints(Shaped):
         )
 
     async def _reconcile(self, parked: Parked[Books]) -> None:
-        """Merges what the earlier owner has added to the base. Of an interrupted state, it takes only whole changes."""
+        """Merges what the earlier owner has added to the base. The library saves the result."""
         assert self.shape.reconcile is not None
         await self._wait(self.shape.reconcile.wait_s)
         async with self._turn:
             self._act("reconcile")
             for side in self._memory:
-                for change in _side(parked.state, "credits" if parked.interrupted else side):
+                for change in _side(parked.state, side):
                     if change not in _side(parked.base, side):
                         self._enter(side, change)
             self._may_fail(self.shape.reconcile)
-            await self._save()
 
     def _terminate(self, reason: object) -> Awaitable[None] | None:
         """The `async def` makes a last checkpoint, unless it has half of a change."""

@@ -8,6 +8,7 @@ What must hold, for each class that the manual allows:
 
 * What is saved is in each later state, unless the object was deleted. A checkpoint or a `save` that has returned is saved. So are
   the changes of a `Durable` that has replied, those of a run of its job that is recorded as done, and what a later owner has in the store.
+  A reply also proves a save if the class has `hand_over`, but no `reconcile`.
 * No state has half of a change, a change twice, or one that was deleted.
 * A call that is not meant to be repeated begins at most once, and never if its error says so.
 * One instance of an object acts at a time, and each has a higher fence than all before it.
@@ -192,14 +193,14 @@ class ShapesWorkload(Workload):
                 change = await ref.call(method, reported)
         else:
             change = await ref.within(within_s).call(method, reported)
-        if kind.shape.durable:
+        if kind.shape.saves_before_replies:
             context.note("witness", "saved", op.key, [change])
         return {"id": id_, "change": change}
 
     async def _read(self, context: RunContext, node: Node, op: PlannedOp) -> None:
         kind, ref = self._kinds[op.key], await self._find(node, op.key)
         changes = await ref.within(CALL_S).call(kind.read)
-        if kind.shape.durable and not self._witness.calm:
+        if kind.shape.saves_before_replies and not self._witness.calm:
             context.note("witness", "saved", op.key, changes)
 
     async def _show(self, context: RunContext, node: Node, op: PlannedOp) -> None:

@@ -1,4 +1,4 @@
-"""The tallies of `handoff.py`: objects that acknowledge changes before they save them, and rely on `reconcile`.
+"""The tallies of `handoff.py`: objects that leave it to the library to save their changes, and to undo those of a failed message.
 
 The seed draws their classes (`shape.py`). They catch no error of a message. A merge adds all that a state has beyond its base, so a wrong
 base or a second offer shows as a repeated id. Their notes are those that `checkers/merges.py` and `checkers/restarts.py` read.
@@ -10,13 +10,16 @@ from contextlib import contextmanager, suppress
 from datetime import datetime
 from typing import ClassVar, NotRequired, Protocol, TypedDict
 
-from quorate.core import Pid, QuorateError
+from quorate.consensus import StoreError
+from quorate.core import Pid, QuorateError, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.nemesis.cuts import SUCCESSOR
+from quorate.jepsen_like.observers import ShardObserver, is_in_open_shard
 from quorate.jepsen_like.simulation import Stream
 from quorate.node import Node
 from quorate.registry import Parked, Versioned
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.singletons.shards.activation import Activation
 
 from .context import RunContext
 from .drawn_classes import Drawn, class_of
@@ -70,6 +73,10 @@ class Tally(Drawn):
         self._ids: list[int] = []
         self._merges: list[int] = []
         self._has_added = False
+        self._unsaved: int | None = (
+            None  # the change of the ordinary message in progress, until it begins to save
+        )
+        self._cause: str | None = None  # of its stop
         self._peers: dict[int, str] = {}  # by change
         self._releases: list[Callable[[], object]] = []  # of its ties
         self._tasks: set[asyncio.Task[None]] = set()
@@ -88,18 +95,30 @@ class Tally(Drawn):
     def upgrade(self, old: Versioned[Counted]) -> Counted:
         return old.state
 
+    def report_stop(self, reason: object) -> None:
+        """Its process has ended. Only `TallyObserver` can know that, because a class need not have `terminate`."""
+        if not self._session:
+            return
+        cause = self._cause or self._cause_of_stop() or ("store" if isinstance(reason, StoreError) else None)
+        self._tell("handed over", ids=self._ids[:], cause=cause)
+        if cause == "lease":
+            self.around.cut_off[self.name] = self.pid.node
+            self.around.context.tell(self.around.orphan, str(self.name))
+
     # Hooks
 
     def _take_over(self, state: Counted | None) -> None:
+        if self._session:  # this is right only after a move that is called off
+            self._tell("handed over", ids=self._ids[:], cause=None if is_in_open_shard(self) else "move")
         self._ids = list(state["ids"]) if state else []
         self._merges = list(state["merges"]) if state else []
         self._session = self._session or self.node.store.session.id
         self._release()
         if self.shape.joins_group:
             self.node.groups.join(self.name, self.pid)
-        holds: list[str] = [tie for tie in self.shape.ties if self._acquire(tie)]
-        holds += ["terminate"] * bool(self.shape.terminate)
-        facts = {"holds": holds, "is_slow": self.shape.starts_slowly, "session": self._session}
+        for tie in self.shape.ties:
+            self._acquire(tie)
+        facts = {"saves_first": self.shape.saves_before_replies, "session": self._session}
         self._tell("taken over", ids=self._ids[:], merges=self._merges[:], **facts)
         if (
             self.around.cut_off.pop(self.name, self.pid.node) != self.pid.node
@@ -108,15 +127,14 @@ class Tally(Drawn):
             reachable(SUCCESSOR)
 
     def _hand_over(self) -> Counted:
-        cause = self._cause_of_stop()
-        self._tell("handed over", ids=self._ids[:], cause=cause)
-        if cause == "lease":
-            self.around.cut_off[self.name] = self.pid.node
-            self.around.context.tell(self.around.orphan, str(self.name))
-        self._release()
-        return self._state()
+        state: Counted = {"ids": self._ids, "merges": self._merges}
+        if self.shape.fills_checkpoint:
+            used_bytes = FRAME_BYTES + NUMBER_BYTES * (len(self._ids) + len(self._merges))
+            state["padding"] = bytes(max(0, CHECKPOINT_BYTES - used_bytes))
+        return state
 
     def _terminate(self, reason: object) -> None:
+        self._cause = self._cause_of_stop()  # a move may be called off before the process ends
         self._release()
 
     async def _reconcile(self, parked: Parked[Counted]) -> None:
@@ -131,16 +149,16 @@ class Tally(Drawn):
                 reachable(MERGING)
             reachable(OFFERED)
             await self._wait(self.shape.reconcile.wait_s)
-            if (choices.chance(0.5) or self.shape.may_be_busy) and fails:
+            if choices.chance(0.5) and fails:
                 self._refuse("before")
             known = set(parked.base["ids"] if parked.base else ())
             self._ids += [id_ for id_ in parked.state["ids"] if id_ not in known]
+            if choices.chance(0.5):
+                await self.checkpoint(self._hand_over())  # which must not save a merge that fails
             if fails:
                 self._refuse("after")
             self._merges.append(parked.fence)
-            self._tell("merged", parked=parked.fence, ids=self._ids[:], interrupted=parked.interrupted)
-            if choices.chance(0.5) or self.shape.may_be_busy:
-                await self._save()
+            self._tell("merged", parked=parked.fence, ids=self._ids[:])
 
     def _refuse(self, when: str) -> None:
         self._tell("refused")
@@ -155,11 +173,15 @@ class Tally(Drawn):
         return addition["id"]
 
     async def _perform(self, program: Program, change: int) -> int:
-        with self._failures_told():
+        with self._failures_told(), self._undoing_told(program, change):
             for step in program.steps:
                 if (rest := self._take(step, change)) is not None:
                     await rest
         return change
+
+    def _perform_now(self, program: Program, change: int) -> int:
+        with self._failures_told(), self._undoing_told(program, change):
+            return super()._perform_now(program, change)
 
     def _take(self, step: Step, change: int) -> Awaitable[object] | None:
         match step.verb:
@@ -168,10 +190,11 @@ class Tally(Drawn):
             case Verb.WAIT:
                 return self._wait(step.seconds)
             case Verb.SAVE:
-                return self._save()
+                return self._save(change)
             case Verb.RAISE:
-                self._tell("failed", error="RuntimeError")
                 raise RuntimeError("the method fails on purpose")
+            case Verb.TIME_OUT:
+                return self._time_out(step.seconds)
             case Verb.CALL:
                 return self._call_peer(change)
             case Verb.REMIND:
@@ -189,10 +212,21 @@ class Tally(Drawn):
     async def _call_peer(self, change: int) -> None:
         await self.around.call(self.node, self._peers.pop(change), ADDS, {"id": -change}, PEER_S)
 
-    async def _save(self) -> None:
-        state = self._state()
-        await self.checkpoint(state)
-        self._tell("saved", ids=state["ids"], merges=state["merges"])
+    async def _time_out(self, seconds: float) -> None:
+        async with timeout(self.node.runtime.clock, seconds):
+            await asyncio.Event().wait()
+
+    async def _save(self, change: int) -> None:
+        """Only an ordinary message passes the state. Other code could pass the change of a message that fails later."""
+        ids, merges = self._ids[:], self._merges[:]
+        is_ordinary = self._unsaved == change
+        if is_ordinary:
+            self._unsaved = None
+        if is_ordinary and self.shape.passes_state:
+            await self.checkpoint(self._hand_over())
+        else:
+            await self.checkpoint()
+        self._tell("saved", ids=ids, merges=merges)
 
     async def _do(self, program: Program | None) -> None:
         """Make a change that no client has requested."""
@@ -216,12 +250,9 @@ class Tally(Drawn):
 
     # Ties
 
-    def _acquire(self, tie: Tie) -> bool:
-        """Returns False if the node has no process to monitor yet."""
+    def _acquire(self, tie: Tie) -> None:
         match tie:
-            case "monitor":
-                if (player := self.around.players.get(self.pid.node)) is None:
-                    return False
+            case "monitor" if (player := self.around.players.get(self.pid.node)) is not None:
                 monitor = self.process.monitor(player)
                 self._releases.append(lambda: self.process.demonitor(monitor))
             case "timer":
@@ -229,7 +260,6 @@ class Tally(Drawn):
                 self._releases.append(lambda: self._timer.cancel())
             case "task":
                 self._releases.append(asyncio.create_task(asyncio.Event().wait()).cancel)
-        return True
 
     def _set_timer(self) -> None:
         self._timer = self.process.send_after(TICK_S, self.pid, TICK)
@@ -240,15 +270,8 @@ class Tally(Drawn):
 
     # Reports
 
-    def _state(self) -> Counted:
-        state: Counted = {"ids": self._ids[:], "merges": self._merges[:]}
-        if self.shape.fills_checkpoint:
-            used_bytes = FRAME_BYTES + NUMBER_BYTES * (len(self._ids) + len(self._merges))
-            state["padding"] = bytes(max(0, CHECKPOINT_BYTES - used_bytes))
-        return state
-
     def _cause_of_stop(self) -> str | None:
-        """Return why the object has to hand over, as far as its node shows that."""
+        """Return why the object has to stop, as far as its node shows that."""
         node, idle_after_s = self.node, self.shape.idle_after_s
         if node.store.session.id != self._session:
             return "lease"
@@ -271,20 +294,37 @@ class Tally(Drawn):
             self._tell("failed", error=type(error).__name__)
             raise
 
+    @contextmanager
+    def _undoing_told(self, program: Program, change: int) -> Iterator[None]:
+        """If an ordinary message fails or is cut off before it has begun to save, its change must never count."""
+        if program.concurrent:
+            yield
+            return
+        self._unsaved = change
+        try:
+            yield
+        except Exception, asyncio.CancelledError:
+            if self._unsaved is not None:
+                self._tell("undone", ids=[change])
+            raise
+        finally:
+            self._unsaved = None
+
     def _tell(self, what: str, **facts: object) -> None:
         context = self.around.context
         value = {"what": what, "node": context.short(self.pid.node), "fence": self.fence, **facts}
         context.note("world", "tally", str(self.name), value)
 
 
+class TallyObserver(ShardObserver):
+    """Tells the tallies of a node that they have stopped."""
+
+    def stops(self, one: Activation, reason: object) -> None:
+        super().stops(one, reason)
+        if isinstance(one.server, Tally):
+            one.server.report_stop(reason)
+
+
 def tally_class(shape: Shape, name: str, around: Surroundings, *, state_version: int = 0) -> type[Tally]:
     """Return a new class with this shape, which the cluster knows by `name`."""
-    return class_of(
-        Tally,
-        shape,
-        name,
-        known_as=name,
-        around=around,
-        state_version=state_version,
-        keep_memory_on=shape.keep_memory_on,
-    )
+    return class_of(Tally, shape, name, known_as=name, around=around, state_version=state_version)

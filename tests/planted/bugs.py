@@ -246,13 +246,29 @@ _ALL = (
         "memory",
         faults="partition,pause,link",
     ),
-    PlantedBug(
-        "failed-call-crashes",
-        "an object whose call fails in a partition crashes without `hand_over`",
-        merges.failed_call_crashes,
+    _by_default(
+        "crash-drops-the-copy",
+        "an object whose message fails loses the earlier changes that are not saved yet",
+        merges.crash_drops_the_copy,
         "handoff",
-        faults="partition-one",
-        nodes=5,
+    ),
+    _by_default(
+        "half-a-message-is-kept",
+        "the memory of an object whose message fails or is cut off becomes its copy",
+        merges.half_a_message_is_kept,
+        "handoff",
+    ),
+    _by_default(
+        "reply-before-its-save",
+        "a singleton without `reconcile` replies while its save is still under way",
+        merges.reply_before_its_save,
+        "handoff",
+    ),
+    _by_default(
+        "first-state-ignored",
+        "a partitioned singleton that is removed and created again starts without its first state",
+        merges.first_state_ignored,
+        "handoff",
     ),
     PlantedBug(
         "merge-without-saves",
@@ -262,12 +278,6 @@ _ALL = (
         faults="partition-one,database-cut",
         nodes=5,
         store="sql",
-    ),
-    _by_default(
-        "merge-restarts-for-ever",
-        "after two lost owners, a singleton restarts for a merge, and then waits for the second state anew",
-        custody.merge_restarts_for_ever,
-        "handoff",
     ),
     _by_default(
         "later-version-is-refused",
@@ -283,12 +293,6 @@ _ALL = (
         store="sql",
     ),
     _by_default(
-        "merge-doubles-monitors",
-        "a merge calls `take_over` again on an object that has monitors",
-        custody.merge_doubles_monitors,
-        "handoff",
-    ),
-    _by_default(
         "merge-ends-the-process",
         "a merge restarts an object that has `terminate`, which so misses the messages of its groups",
         custody.merge_ends_the_process,
@@ -296,7 +300,7 @@ _ALL = (
     ),
     _by_default(
         "older-memory-wins",
-        "the memory of an owner that was cut off replaces a later checkpoint of that owner",
+        "the copy of an owner that was cut off replaces a later checkpoint of that owner",
         process.older_memory_wins,
     ),
     _by_default(
@@ -318,11 +322,6 @@ _ALL = (
         "job-recorded-before-its-state",
         "a run of a job is recorded as done before its changes are saved",
         process.job_recorded_before_its_state,
-    ),
-    _by_default(
-        "half-a-message-is-kept",
-        "the memory of an owner that was stopped in the middle of a message replaces its checkpoint",
-        process.half_a_message_is_kept,
     ),
     _by_default(
         "restart-keeps-its-fence",

@@ -1,54 +1,27 @@
 """Bugs that 0.6.0 had in the way of a parked state, a context manager each, and for each a probe that returns whether the library is right."""
 
 import asyncio
-from contextlib import contextmanager
 from functools import partial
 from unittest.mock import patch
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.singletons.custody.machine import Custody, Outlook
 from quorate.registry.singletons.custody.tenure import Tenure
-from quorate.registry.singletons.shards import holdings, merge_message
-from quorate.registry.singletons.shards.merge_machine import MergeMachine, Phase, Undo
-from quorate.registry.singletons.shards.merge_message import _Attempt
-
-
-def _restarts_before_merges(applies):
-    """An object with `terminate` is saved and started again before it merges, if `applies(shard)`."""
-    right = _Attempt.prepared
-
-    async def prepared(shard, one, fence, *, has_changes):
-        attempt = await right(shard, one, fence, has_changes=has_changes)
-        if has_changes and shard.description.terminates and applies(shard):
-            attempt.machine = MergeMachine(Phase.SAVE, runs_hooks=False, undo=Undo.NONE)
-        return attempt
-
-    return patch.object(_Attempt, "prepared", prepared)
+from quorate.registry.singletons.shards import merge_message
+from quorate.registry.singletons.shards.merge_message import MergeMessage
+from quorate.registry.singletons.shards.shard import SAVED
 
 
 def merge_ends_the_process():
-    return _restarts_before_merges(lambda _: True)
+    """An object with `terminate` is started again after it has merged."""
+    merge = MergeMessage._merge_between_saves
 
+    async def merge_and_end(self, one, copy, reconcile):
+        await merge(self, one, copy, reconcile)
+        if one.shard.description.terminates:
+            one.end(SAVED)
 
-@contextmanager
-def merge_restarts_for_ever():
-    """The entry of a killed owner stays, and each new ownership waits for it, until the object is no longer fresh.
-
-    The restart is planted only behind such an entry. Otherwise a run would find `merge_ends_the_process` in place of this bug.
-    """
-
-    def has_dead_entry(shard):
-        tenure = shard.holder
-        outlook = partial(tenure._keeper.histories.outlook, shard.lease.name)
-        return tenure.custody.alone and any(outlook(one) is Outlook.LOST for one in tenure.history().missing)
-
-    with (
-        _restarts_before_merges(has_dead_entry),
-        patch.object(Custody, "expire", lambda *_: []),
-        patch.object(Custody, "inherit", lambda *_: None),
-    ):
-        yield
+    return patch.object(MergeMessage, "_merge_between_saves", merge_and_end)
 
 
 def later_version_is_refused():
@@ -66,15 +39,6 @@ def deleted_state_comes_back():
     return patch.object(Tenure, "may_lack", may_lack)
 
 
-def merge_doubles_monitors():
-    """Monitors do not count as something that an object holds."""
-
-    def has_ties(runtime, control):
-        return runtime.server._quorate_description.terminates or control.cell.kernel.uses_timers(control.pid)
-
-    return patch.object(holdings, "has_ties", has_ties)
-
-
 class Counter(quorate.Singleton[int], name="counter"):
     starts = 0  # of the process
 
@@ -85,9 +49,8 @@ class Counter(quorate.Singleton[int], name="counter"):
     def hand_over(self):
         return self.count
 
-    async def reconcile(self, parked):
+    def reconcile(self, parked):
         self.count += parked.state - (parked.base or 0)
-        await self.checkpoint(self.count)
 
     def add(self, count):
         self.count += count
@@ -97,12 +60,6 @@ class Counter(quorate.Singleton[int], name="counter"):
 class Closing(Counter, name="counter"):
     def terminate(self, reason):
         pass
-
-
-class Watching(Counter, name="counter"):
-    def take_over(self, state):
-        super().take_over(state)
-        self.process.monitor(self.node.watched)
 
 
 class Later(Counter, name="counter"):
@@ -118,7 +75,7 @@ async def _add(sim, count):
     return await ref.within(20).call(Counter.add, count)
 
 
-def _after_a_cut(kind, *, cut_off=None, kills=False):
+def _after_a_cut(kind, *, cut_off=None):
     """Return the replies just before the heal and after it. The node that is cut off has the count 100, and the class `cut_off`."""
 
     async def main():
@@ -129,7 +86,6 @@ def _after_a_cut(kind, *, cut_off=None, kills=False):
                 sim.restart(name)
             for name in sim.names:
                 node = await sim.up(name)
-                node.watched = node.spawn(lambda process: process.receive())
                 await node.ready()
             singletons = sim.node("n1").singletons
             await singletons.get(quorate.Name(kind, "c"), pin=sim.full("n5"))
@@ -137,11 +93,6 @@ def _after_a_cut(kind, *, cut_off=None, kills=False):
             await singletons.move("c", None)
             sim.isolate("n5")
             await sim.run_for(8)
-            if kills:
-                second = sim.short((await _add(sim, 0))[1].node)
-                sim.kill(second)
-                sim.restart(second)
-                await sim.run_for(8)
             before = await _add(sim, 1)
             await singletons.move("c", before[1].node)
             sim.heal()
@@ -151,19 +102,9 @@ def _after_a_cut(kind, *, cut_off=None, kills=False):
     return simulate(main)
 
 
-def a_state_is_merged_after_two_lost_owners():
-    _, (count, *_) = _after_a_cut(Closing, kills=True)
-    return count == 101
-
-
 def a_later_version_leaves_the_owner_alone():
     before, after = _after_a_cut(Counter, cut_off=Later)
     return after == before
-
-
-def a_merge_leaves_monitors_alone():
-    (_, pid, starts), after = _after_a_cut(Watching)
-    return after == (101, pid, starts)
 
 
 def a_merge_leaves_the_process_alone():

@@ -1,72 +1,146 @@
-"""Bugs in the reconciliation, a context manager each, and for each a probe that returns whether the library is right."""
+"""Bugs in the copy of a state and in its merge, a context manager each, and for each a probe that returns whether the library is right."""
 
+from contextlib import suppress
 from unittest.mock import patch
 
-from quorate.registry.singletons.shards import interruptions
-from quorate.registry.singletons.shards.merge_machine import MergeMachine, Phase, Undo
-from quorate.registry.singletons.shards.merge_message import _Attempt
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.singletons.shards.by_key import StatesByKey
+from quorate.registry.singletons.shards.copy import Copy, _Waiting
 
 
-def failed_call_crashes():
-    """An error of the cluster counts as a bug of the object, which so does not hand over."""
-    return patch.object(interruptions, "is_interruption", lambda _: False)
+def crash_drops_the_copy():
+    """An object that crashes starts again from its last save."""
+
+    async def flush(self):
+        self.close()
+
+    return patch.object(Copy, "flush", flush)
+
+
+def half_a_message_is_kept():
+    """The memory is copied once more when a message fails or is cut off."""
+    spoil = Copy.spoil
+
+    def copy_first(self):
+        if not (self.is_over or self.is_spoilt or self.is_merging):
+            with suppress(Exception):
+                self._take()
+        spoil(self)
+
+    return patch.object(Copy, "spoil", copy_first)
+
+
+def reply_before_its_save():
+    """In a class without `reconcile`, a reply leaves when its save begins."""
+    return patch.object(Copy, "hold", lambda self, answer: self._keep(_Waiting(answer, needs_save=False)))
 
 
 def merge_without_saves():
-    """A merge neither saves the object's own state first, nor keeps that if it is cut off."""
+    """A merge is handled like any message, and so is saved in the background."""
 
-    async def prepared(shard, one, fence, **_):
-        return _Attempt(shard, one, fence, MergeMachine(Phase.RECONCILE, runs_hooks=False, undo=Undo.WHOLE))
+    async def merge(self, reconcile, fence):
+        self.is_merging = self.is_reconciling = True
+        try:
+            await reconcile()
+        except BaseException:
+            self.spoil()
+            raise
+        finally:
+            self.is_merging = self.is_reconciling = False
+        self._one.hold_merge(fence)
+        self._replace(self._read())
 
-    return patch.object(_Attempt, "prepared", prepared)
+    return patch.object(Copy, "merge", merge)
 
 
-def _words_after(story, style):
-    from quorate.jepsen_like import simulate
-    from tests.contract.stage import staged, subject_of
-    from tests.contract.test_merges import words
+def first_state_ignored():
+    """A singleton starts while the empty record of its last life is being deleted."""
+    return patch.object(StatesByKey, "_is_being_written", lambda *_: False)
+
+
+class Words(quorate.Singleton[list[str]], name="words"):
+    def take_over(self, state):
+        self.words = state or []
+
+    def hand_over(self):
+        return self.words
+
+    def add(self, word):
+        self.words.append(word)
+
+    def fail(self):
+        self.words.append("half")
+        raise ValueError
+
+    def read(self):
+        return sorted(self.words)
+
+
+class Merging(Words, name="words"):
+    def reconcile(self, parked):
+        self.words += [word for word in parked.state if word not in (parked.base or ())]
+
+
+def _words_after(story, kind):
+    """The story begins with the singleton on n5. It gets a function that calls it from a node."""
 
     async def main():
-        async with staged([one := subject_of("singleton", style)]) as stage:
-            await story(stage, one.key)
-            return (await words(stage))[one.key]
+        async with Simulation(seed=1, nodes=5, exports=[kind]) as sim:
+
+            async def call(node, method, *args):
+                ref = await sim.node(node).singleton(quorate.Name(kind, "w"))
+                return await ref.within(20).call(method, *args)
+
+            await sim.node("n1").singletons.get(quorate.Name(kind, "w"), pin=sim.full("n5"))
+            await call("n1", Words.read)
+            await story(sim, lambda node, *rest: sim.start(node, call(node, *rest)))
+            return await call("n1", Words.read)
 
     return simulate(main)
 
 
-def a_failed_call_loses_nothing():
-    from tests.contract.test_interruptions import Interrupted
+def a_failed_call_changes_nothing():
+    async def story(sim, call):
+        await call("n1", Words.add, "whole")
+        with suppress(quorate.RemoteError):
+            await call("n1", Words.fail)
 
-    async def story(stage, _):
-        await stage.tell("note", "a")
-        await stage.ask("plain", "call")
-
-    return _words_after(story, Interrupted) == ["a"]
+    return _words_after(story, Merging) == ["whole"]
 
 
-def a_cut_in_a_merge_loses_nothing():
-    from tests.contract.stage import FIRST, SECOND
-    from tests.contract.test_merges import Merges, park
+def a_reply_outlasts_its_node():
+    async def story(sim, call):
+        await call("n5", Words.add, "a")
+        sim.kill("n5")
+        await sim.run_for(8)
 
-    cuts = []
+    return _words_after(story, Words) == ["a"]
 
-    class IsCutOff(Merges):
-        async def _merged(self):
-            if cuts:
-                cuts.pop()()
-            await super()._merged()
 
-    async def story(stage, _):
-        await park(stage)
-        await stage.pin(SECOND)
-        await stage.tell("save", "b")
-        await stage.tell("note", "living")
-        cuts.append(lambda: stage.sim.isolate(SECOND))
-        stage.sim.heal()
-        await stage.until_on(FIRST)
-        await stage.tell("save", "c")
-        await stage.sim.run_for(40)
-        stage.sim.heal()
-        await stage.sim.run_for(20)
+def a_cut_after_a_merge_loses_nothing():
+    async def story(sim, call):
+        singletons = sim.node("n1").singletons
+        await call("n1", Words.add, "first")
+        sim.isolate("n5")
+        await sim.run_for(6)
+        await singletons.move("w", sim.full("n4"))
+        await sim.run_for(6)
+        await call("n4", Words.add, "second")
+        sim.heal()
+        while "first" not in await call("n4", Words.read):
+            await sim.run_for(0.05)
+        sim.isolate("n4")
+        await sim.run_for(6)
+        await call("n1", Words.add, "third")
+        await sim.run_for(40)
+        sim.heal()
+        await sim.run_for(20)
 
-    return _words_after(story, IsCutOff) == ["a", "b", "c", "living", "parked"]
+    return _words_after(story, Merging) == ["first", "second", "third"]
+
+
+def a_singleton_that_is_created_again_has_its_first_state():
+    from tests.registry.singletons.test_created_again import GAMES, first_states
+
+    return simulate(first_states) == GAMES

@@ -6,7 +6,7 @@ nothing else.
 
 import asyncio
 import itertools
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any
@@ -33,6 +33,7 @@ from quorate.registry.routing.messages import ParkedStateOffer
 from quorate.registry.singletons.custody.machine import Custody
 from quorate.registry.singletons.shards.activation import Activation, Handed
 from quorate.registry.singletons.shards.by_key import StatesByKey
+from quorate.registry.singletons.shards.copy import Copy
 from quorate.registry.singletons.shards.fences import Fences
 from quorate.registry.singletons.shards.ledger import Left, fence_in
 from quorate.registry.singletons.shards.lifecycle import DELETED
@@ -167,18 +168,17 @@ def handoff_loses_state() -> Planted:
 
 @contextmanager
 def older_memory_wins() -> Iterator[None]:
-    """The memory of an owner that was cut off replaces any checkpoint of that owner, also one that it does not contain.
-
-    A message that was cut off in its checkpoint has left a whole state. So it does not count as interrupted, which would hide the bug.
-    """
+    """The copy of an owner that was cut off lacks its checkpoint in progress, and replaces that checkpoint all the same."""
     adopt, may_begin_with = StatesByKey._adopt_one, Custody.may_begin_with
-    interrupted = vars(Activation)["interrupted"].fget
-    midway = property(lambda self: interrupted(self) and self.record.doubt is None)
+
+    async def write_beside_the_copy(self: Copy, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
+        self._is_dirty = True
+        await write()
+        self.data, self._is_dirty = data, False
 
     async def by_fence(self: StatesByKey, key: bytes, left: Left, used_since: str) -> None:
         record = self.record(key)
-        replaces = key in self._adopting and left.interrupted is None
-        if replaces and record.last is not None and fence_in(record.last) == left.fence:
+        if key in self._adopting and record.last is not None and fence_in(record.last) == left.fence:
             left = left._replace(revision=record.revision)
         await adopt(self, key, left, used_since)
 
@@ -186,9 +186,9 @@ def older_memory_wins() -> Iterator[None]:
         return may_begin_with(self, offer, replace(missing, base=0), history)
 
     with (
+        patch.object(Copy, "_write_given", write_beside_the_copy),
         patch.object(StatesByKey, "_adopt_one", by_fence),
         patch.object(Custody, "may_begin_with", on_any_base),
-        patch.object(Activation, "interrupted", midway),
     ):
         yield
 
@@ -238,11 +238,6 @@ def no_hand_over_erases() -> Planted:
     """The None of the default `hand_over` counts as a state."""
     usual = Activation.last_save
     return patch.object(Activation, "last_save", lambda self: usual(self) if self.key else None)
-
-
-def half_a_message_is_kept() -> Planted:
-    """What `hand_over` returns after a message was cut off replaces the checkpoint."""
-    return patch.object(Activation, "interrupted", False)
 
 
 def idle_entity_erased() -> Planted:

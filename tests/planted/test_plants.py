@@ -54,7 +54,6 @@ from tests.contract.ledgers import (
     Checkpoints,
     DurableByCall,
     DurableByReminderThatGoesOn,
-    HandsOver,
     SavesFirst,
 )
 from tests.contract.stage import staged, subject_of
@@ -610,19 +609,19 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "cancelled-retire-stops-saving": keeps_the_contract("entity", DurableByCall, retire_is_cancelled, 0.15),
     "restart-keeps-its-fence": a_restart_has_a_higher_fence,
     "no-hand-over-erases": keeps_the_contract("singleton", Checkpoints, struck_by(contract.move), 0.0),
-    "half-a-message-is-kept": keeps_the_contract("entity", HandsOver, struck_by(contract.cut), 45.0),
+    "half-a-message-is-kept": merge_plants.a_failed_call_changes_nothing,
     "idle-entity-erased": keeps_the_contract("entity", Checkpoints, struck_by(contract.move), 0.0),
     "job-recorded-before-its-state": a_job_waits_for_its_state,
     "reply-kept-in-memory": a_key_outlives_its_owner,
     "due-reminder-displaced": keeps_the_contract(
         "singleton", DurableByReminderThatGoesOn, struck_by(contract.kill), 1.0
     ),
-    "failed-call-crashes": merge_plants.a_failed_call_loses_nothing,
-    "merge-without-saves": merge_plants.a_cut_in_a_merge_loses_nothing,
-    "merge-restarts-for-ever": custody_plants.a_state_is_merged_after_two_lost_owners,
+    "crash-drops-the-copy": merge_plants.a_failed_call_changes_nothing,
+    "reply-before-its-save": merge_plants.a_reply_outlasts_its_node,
+    "first-state-ignored": merge_plants.a_singleton_that_is_created_again_has_its_first_state,
+    "merge-without-saves": merge_plants.a_cut_after_a_merge_loses_nothing,
     "later-version-is-refused": custody_plants.a_later_version_leaves_the_owner_alone,
     "deleted-state-comes-back": custody_plants.a_deletion_outlasts_a_stop_of_all_nodes,
-    "merge-doubles-monitors": custody_plants.a_merge_leaves_monitors_alone,
     "merge-ends-the-process": custody_plants.a_merge_leaves_the_process_alone,
     "sent-before-the-commit": outbox_plants.an_unsaved_message_has_no_effect,
     "receiver-forgets-at-a-start": outbox_plants.a_repeated_message_has_one_effect,

@@ -22,18 +22,25 @@ KILL, STOP, NO_DISK = ("exit", "n1", "killed"), ("exit", "n1", "stopped"), ("dis
 CUT, HEAL = fault("partition-one"), fault("partition-one", f="fault over")
 RESTART = tally("taken over", fence=2, ids=())
 OFFER = tally("offered", "n2", 2, parked=1)
-MERGE = tally("merged", "n2", 2, parked=1, interrupted=True)
+MERGE = tally("merged", "n2", 2, parked=1)
 
 
-def checked(notes, final, outcome="ok", gap_s=10, **value):
+def pulse(node="n1", has_written=True, has_lease=True):
+    return "pulse", node, {"has_written": has_written, "has_lease": has_lease}
+
+
+def checked(notes, final, outcome="ok", gap_s=10, saves_first=False, **value):
     """The id 1 is added on n1, and a note follows every `gap_s` seconds."""
     history = History()
     invoked = history.invoke(0, 0, "add", "t", {"id": 1, **value})
+    if saves_first:
+        history.note(0, "world", *tally("taken over", ids=(), saves_first=True))
     history.note(0, "world", *tally("added"))
     history.complete(0, invoked, outcome)
     for number, note in enumerate(notes, 1):
-        if note[0] == "delete":
-            history.complete(gap_s * number, history.invoke(gap_s * number, number, "delete", "t"), note[1])
+        if note[0] in ("delete", "create"):
+            invoked = history.invoke(gap_s * number, number, note[0], "t", *note[2:])
+            history.complete(gap_s * number, invoked, note[1])
         else:
             history.note(gap_s * number, "world", *note)
     return check_merges(history, {"t": final, "u": []})
@@ -91,7 +98,7 @@ def test_no_other_loss_is_excused(notes):
 @pytest.mark.parametrize("proof", ["saved", "taken over"])
 def test_a_state_is_offered_again_only_until_its_merge_is_saved(proof):
     notes = [OFFER, MERGE, OFFER, MERGE, tally(proof, "n2", 2, merges=[1])]
-    assert checked(notes, [1]).summary.startswith("1 merges, 1 of interrupted states")
+    assert checked(notes, [1]).summary.startswith("1 merges;")
     assert "offered again" in checked([*notes, OFFER], [1]).problems[0]
 
 
@@ -153,3 +160,66 @@ def test_an_owner_that_a_failover_has_lost_may_start_only_until_its_lease_ends(g
 def test_the_state_of_a_move_that_was_called_off_is_only_in_memory(cause, fence, is_excused):
     notes = [tally("handed over", cause=cause), tally("taken over", fence=fence), KILL]
     assert (checked(notes, []).problems == ()) == is_excused
+
+
+ABLE, FAILING, LEASELESS = pulse(), pulse(has_written=False), pulse(has_written=False, has_lease=False)
+PAUSED = "idle", None, None
+
+
+@pytest.mark.parametrize(
+    ("notes", "is_excused"),
+    [
+        ([ABLE] * 6, True),
+        ([ABLE] * 7, False),
+        ([ABLE] * 7 + [FAILING], False),
+        ([pulse("n2")] * 9, True),
+        ([ABLE] * 4 + [FAILING] * 5 + [ABLE] * 2, True),
+        ([ABLE] * 4 + [FAILING] * 5 + [ABLE] * 3, False),
+        ([ABLE] * 4 + [PAUSED] * 5 + [ABLE] * 2, True),
+        ([ABLE, tally("handed over", cause="move"), *[ABLE] * 7], True),
+        ([LEASELESS] * 2, True),
+        ([LEASELESS] * 3, False),
+        ([NO_DISK, *[LEASELESS] * 9], True),
+        ([*[LEASELESS] * 9, ABLE], True),
+    ],
+)
+def test_a_kill_excuses_a_change_only_until_the_node_had_to_save_or_park_it(notes, is_excused):
+    assert (checked([*notes, KILL], [], gap_s=1).problems == ()) == is_excused
+
+
+@pytest.mark.parametrize(
+    ("outcome", "event", "is_excused"),
+    [("ok", KILL, False), ("ok", failover(0), True), ("ok", failover(5), False), ("info", KILL, True)],
+)
+def test_without_reconcile_a_reply_proves_the_save(outcome, event, is_excused):
+    assert (checked([event], [], outcome, saves_first=True).problems == ()) == is_excused
+
+
+@pytest.mark.parametrize(
+    ("notes", "final"), [([], [1]), ([tally("taken over", fence=2)], []), ([OFFER, MERGE], [])]
+)
+def test_a_change_that_was_undone_is_in_no_later_state(notes, final):
+    undoing = [tally("undone"), tally("handed over")]
+    assert checked([*undoing, RESTART], [], "info").problems == ()
+    (problem,) = checked([*undoing, *notes], final, "info").problems
+    assert "was undone (entry 3)" in problem
+
+
+def creation(outcome, id_=5):
+    return "create", outcome, {"id": id_}
+
+
+@pytest.mark.parametrize(("outcome", "counts"), [("ok", [1]), ("info", [0, 1]), ("fail", [0])])
+def test_a_first_state_counts_as_its_outcome_says(outcome, counts):
+    notes = [("delete", "ok"), RESTART, creation(outcome), KILL]
+    assert [count for count in range(3) if not checked(notes, [5] * count).problems] == counts
+
+
+@pytest.mark.parametrize(
+    ("removal", "ids", "is_valid"), [("ok", [5], True), ("ok", [], False), ("info", [], True)]
+)
+def test_a_start_needs_the_first_state_even_if_that_is_deleted_later(removal, ids, is_valid):
+    first = [("delete", removal), creation("ok"), tally("taken over", fence=2, ids=ids)]
+    second = [("delete", "ok"), creation("ok", 6), tally("taken over", fence=3, ids=[6])]
+    assert checked([*first, *second], [6]).valid == is_valid
+    assert "5 (entry 5) was deleted" in "".join(checked([*first, *second], [5, 6]).problems)

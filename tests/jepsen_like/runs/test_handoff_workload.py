@@ -8,16 +8,17 @@ from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import HandoffWorkload, PlannedOp, RunContext
 from quorate.jepsen_like.workloads.deploys import NEW, OLD, Deploy
-from quorate.jepsen_like.workloads.shape import SLOW_S, Kind, Tie, draw_tally
+from quorate.jepsen_like.workloads.shape import FAILS, SLOW_S, Kind, Tie, Verb, draw_tally
 
 
 @pytest.mark.parametrize("kind", get_args(Kind))
 def test_each_part_is_in_some_classes_of_each_kind_and_not_in_others(kind):
     shapes = [draw_tally(Stream(seed, kind), kind) for seed in range(100)]
-    for part in ("terminate", "run", "reminder", "task", "joins_group", "is_upgraded", "may_be_busy"):
+    for part in ("terminate", "run", "reminder", "task", "joins_group", "is_upgraded", "reconcile"):
         assert {bool(getattr(shape, part)) for shape in shapes} == {True, False}, part
     assert {shape.ties for shape in shapes} >= {(), *((tie,) for tie in get_args(Tie))}
     assert {shape.take_over.wait_s == SLOW_S for shape in shapes} == {True, False}
+    assert {shape.methods[FAILS].steps[-1].verb for shape in shapes} == {Verb.RAISE, Verb.TIME_OUT}
     assert any(shape.job for shape in shapes) == (kind != "entity")
 
 

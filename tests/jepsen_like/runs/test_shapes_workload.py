@@ -33,6 +33,7 @@ def test_each_step_is_drawn_and_each_hook_is_present_in_some_shapes_and_absent_i
     assert {step.verb for shape in SHAPES for one in programs(shape) for step in one.steps} == {*Verb} - {
         Verb.ADD,
         Verb.CALL,
+        Verb.TIME_OUT,
     }
     for part in ("take_over", "hand_over", "reconcile", "terminate", "run", "job", "reminder", "task"):
         assert {getattr(shape, part) is None for shape in SHAPES} == {True, False}, part

@@ -33,8 +33,6 @@ def test_a_move_counts_once(name: str, call: Any, kind: str, moves: tuple[int, i
     assert record.coverage is not None
     counted = record.coverage.classes[name]
     assert (counted.handoffs, counted.takeovers) == moves
-    if name == "visits":
-        assert counted.hooks["hand_over"] == counted.handoffs
     assert "visits.reconcile never ran; partition-one" in render(record)
     again = parse_kept(kept(record))
     assert again is not None and again.coverage == record.coverage
@@ -47,8 +45,8 @@ def test_a_hook_that_never_ran_fails_only_if_it_is_required(request: pytest.Fixt
     options: dict[str, Any] = {"seeds": 1, "nodes": 1, "faults": "none", "exports": [Visits, Party]}
     quorate.sim_test(**options)(body)(request=request)
     named = [text.split()[2] for _, text in request.node.user_properties if text.startswith("not covered")]
-    assert named == ["visits.take_over", "visits.hand_over", "visits.reconcile"]
-    with pytest.raises(pytest.fail.Exception, match="hand_over never ran; restart-drain"):
+    assert named == ["visits.take_over", "visits.reconcile"]
+    with pytest.raises(pytest.fail.Exception, match="take_over never got a state; kill-one"):
         quorate.sim_test(**options, require_hooks=True)(body)(request=request)
     request.node.user_properties.clear()
 
@@ -99,8 +97,8 @@ def test_a_late_write_of_a_lock_must_not_change_its_successors_row(
 
 
 def test_a_move_proves_no_hook() -> None:
-    moved = ClassCoverage(handoffs=1, takeovers=1, hooks={"take_over": 0, "hand_over": 0})
-    assert moved.unreached() == ["take_over", "hand_over"]
+    moved = ClassCoverage(handoffs=1, takeovers=1, hooks={"take_over": 0, "reconcile": 0})
+    assert moved.unreached() == ["take_over", "reconcile"]
 
 
 @pytest.mark.long

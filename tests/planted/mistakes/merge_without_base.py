@@ -14,14 +14,13 @@ class Visits(quorate.Singleton[int], name="visits"):
     def hand_over(self) -> int:
         return self.count
 
-    async def reconcile(self, parked: quorate.Parked[int]) -> None:
+    def reconcile(self, parked: quorate.Parked[int]) -> None:
         counted = (parked.base or 0) if Switch.mended else 0
         self.count += parked.state - counted
-        await self.checkpoint(self.count)
 
     async def import_old(self) -> None:
         self.count = 1000
-        await self.checkpoint(self.count)
+        await self.checkpoint()
 
     def visit(self) -> int:
         self.count += 1

@@ -1,4 +1,4 @@
-"""A counter relies on `hand_over`, and saves nothing."""
+"""A counter of tickets has `reconcile`, so it replies before its save, and it makes no checkpoint."""
 
 import quorate
 from quorate.jepsen_like import Nemesis, Simulation
@@ -14,10 +14,13 @@ class Tickets(quorate.Singleton[int]):
     def hand_over(self) -> int:
         return self.last
 
+    def reconcile(self, parked: quorate.Parked[int]) -> None:
+        self.last = max(self.last, parked.state)
+
     async def draw(self) -> int:
         self.last += 1
         if Switch.mended:
-            await self.checkpoint(self.last)
+            await self.checkpoint()
         return self.last
 
 

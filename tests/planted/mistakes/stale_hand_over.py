@@ -14,9 +14,8 @@ class Tickets(quorate.Singleton[int]):
     def hand_over(self) -> int:
         return self.last if Switch.mended else self.first
 
-    async def draw(self) -> int:
+    def draw(self) -> int:
         self.last += 1
-        await self.checkpoint(self.last)
         return self.last
 
 
