@@ -16,7 +16,7 @@ from quorate import Node
 from quorate.cli.failures import FAILED
 from quorate.registry.names import replacements
 from quorate.registry.records.keys import TICKETS
-from tests.released.code import ROOT, environment, source_of
+from tests.released.code import ROOT, environment
 
 from .node_in_thread import COOKIE, free_port
 from .test_singleton_commands import Cluster, Gateway
@@ -40,9 +40,7 @@ def settings(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def stuck(
-    source: Path, folder: Path
-) -> AsyncIterator[tuple[Node, asyncio.subprocess.Process, "asyncio.Task[int]"]]:
+async def stuck(folder: Path) -> AsyncIterator[tuple[Node, asyncio.subprocess.Process, "asyncio.Task[int]"]]:
     """A node, the holder, and a task of the node that waits for the lock and returns its fence."""
 
     async def wait() -> int:
@@ -53,7 +51,7 @@ async def stuck(
     async with Node(name, voters=[name], data_dir=folder / "a", exports=[Gateway]) as node:
         await node.ready(timeout_s=30)
         holder = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", HOLDER, name, stdin=pipe, stdout=pipe, cwd=folder, env=environment(source)
+            sys.executable, "-c", HOLDER, name, stdin=pipe, stdout=pipe, cwd=folder, env=environment(ROOT)
         )
         try:
             assert holder.stdout is not None and await holder.stdout.readline()
@@ -78,7 +76,7 @@ def test_a_hung_client_is_named_and_forced(
     capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        async with stuck(ROOT, tmp_path) as (node, holder, waiter):
+        async with stuck(tmp_path) as (node, holder, waiter):
             prints = Cluster(node, node, capsys).prints
             found = json.loads(await prints("whereis", "x", "--json"))
             assert (found["process_id"], found["lock"], found["metadata"]) == (holder.pid, True, {"day": 3})
@@ -96,24 +94,5 @@ def test_a_hung_client_is_named_and_forced(
             assert await waiter > fence and await ends(holder) == b"False"
             await prints("ensure", "y", "shop.Gateway")
             assert "is a singleton" in await prints("release", "y", code=FAILED)
-
-    asyncio.run(main())
-
-
-def test_a_holder_of_0_5_0_keeps_the_name_until_its_block_ends(
-    capsys: pytest.CaptureFixture[str],
-    tmp_path: Path,
-    tmp_path_factory: pytest.TempPathFactory,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(replacements, "LONGEST_RELEASE_S", 0.5)
-    source = source_of("c9c6f4a1", tmp_path_factory)
-
-    async def main() -> None:
-        async with stuck(source, tmp_path) as (node, holder, waiter):
-            told = await Cluster(node, node, capsys).prints("release", "x", "--yes", "--force", code=FAILED)
-            assert "cannot be forced" in told and not waiter.done()
-            await ends(holder)
-            await waiter
 
     asyncio.run(main())

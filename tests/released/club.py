@@ -1,4 +1,4 @@
-"""The application with the formats that 0.6.0 has added, and with parked states. It must not change in a way that its data would notice.
+"""The application with the formats that 0.6.0 and 0.7.0 have added, and with parked states. It must not change in a way that its data would notice.
 
 It imports no other file of this folder, so that a program can use a copy of it.
 """
@@ -9,7 +9,10 @@ from collections import Counter
 import quorate
 
 BEFORE_MERGE = []  # functions, which get the object
+SLOW_CALLS = []  # the objects in which `add_slowly` has begun
+COAT = frozenset({frozendict(size=96)})
 PLACE = "größe.example", 4242  # the host name and the process id in each origin
+LONG_WORD = "too large for a checkpoint " * 40_000
 
 
 class Guests(quorate.Singleton[list[str]], name="guests"):
@@ -32,6 +35,7 @@ class Guests(quorate.Singleton[list[str]], name="guests"):
 
     async def add_slowly(self, word):
         self.words.append(word)
+        SLOW_CALLS.append(self.name)
         await asyncio.sleep(3600)
 
     async def save(self, word):
@@ -52,8 +56,32 @@ class Lounge(Guests, name="lounge"):
     partitioned = True
 
 
+class Nook(Guests, name="nook"):
+    partitioned = 64
+
+
 class Booth(Guests, name="booth"):
     """Its objects are entities."""
+
+
+class Cloakroom(quorate.Singleton[object], name="cloakroom"):
+    """It has no `reconcile`, so up to 0.7.0 a cut drops what it has not saved."""
+
+    def take_over(self, state):
+        self.coat = state
+
+    def hand_over(self):
+        return self.coat
+
+    def hang(self, coat):
+        self.coat = coat
+
+    async def save(self, coat):
+        self.coat = coat
+        await self.checkpoint(coat)
+
+    def read(self):
+        return self.coat
 
 
 class Scale(quorate.Durable, name="scale"):
@@ -71,8 +99,15 @@ class Scale(quorate.Durable, name="scale"):
         return self.inherited, self.state.get("weight")
 
 
-KINDS = {"singleton": Guests, "partitioned": Lounge, "entity": Booth}
-EXPORTS = [*KINDS.values(), Scale]
+KINDS = {"singleton": Guests, "partitioned": Lounge, "few": Nook, "entity": Booth}
+EXPORTS = [*KINDS.values(), Cloakroom, Scale]
+
+
+def on_sqlite(folder, **options):
+    store = f"sqlite://{folder}/store.db"
+    return quorate.Node(
+        store=store, cookie="only for released data", preset="local", exports=EXPORTS, **options
+    )
 
 
 def name_of(kind, key):

@@ -27,18 +27,24 @@ def third(tmp_path):
     return unpacked("fd751cf4", tmp_path / "third")
 
 
-@pytest.fixture(params=["c9c6f4a1", "7c7612ce"])
+@pytest.fixture(params=["c9c6f4a1", "7c7612ce", "c604209c"])
 def fifth(request, tmp_path):
     """Each one from the fifth on."""
     return unpacked(request.param, tmp_path / "fifth")
 
 
+@pytest.fixture(params=["7c7612ce", "c604209c"])
+def sixth(request, tmp_path):
+    """Each one from the sixth on."""
+    return unpacked(request.param, tmp_path / "sixth")
+
+
 @pytest.fixture
-def sixth(tmp_path):
-    return unpacked("7c7612ce", tmp_path / "sixth")
+def seventh(tmp_path):
+    return unpacked("c604209c", tmp_path / "seventh")
 
 
-@pytest.fixture(params=["71e70bd0", "c9c6f4a1", "7c7612ce"])
+@pytest.fixture(params=["71e70bd0", "c9c6f4a1", "7c7612ce", "c604209c"])
 def release(request, tmp_path):
     """Each one from the fourth on."""
     return unpacked(request.param, tmp_path / "release")

@@ -51,7 +51,7 @@ class Partitioned(Words, name="partitioned"):
 
 
 class Few(Words, name="few"):
-    partitioned = 64  # 0.6.0 takes this for True
+    partitioned = 64
 
 
 class Stored(quorate.Durable, name="stored"):

@@ -1,13 +1,6 @@
-"""A deletion appends fields to the rows of an outbox. This code keeps their format, and 0.4.0 ignores them."""
-
-import subprocess
-import sys
-
-import pytest
+"""A deletion appends fields to the rows of an outbox. This code keeps their format."""
 
 from quorate.registry.state.outbox.rows import Row, after_deletion, decode_row, encode, row_part
-
-from .code import environment, source_of
 
 ROW = Row(b"s", 1, b"p", b"e", "mail", b"", 0.0)
 STORED = bytes.fromhex("9d01c4017301c40170c40165a46d61696cc400cb000000000000000000c0c0c2c3")
@@ -19,11 +12,3 @@ def test_the_row_keeps_its_format():
     assert decode_row(STORED) == ROW._replace(sender_deleted=True)
     assert encode(ROW._replace(first_key="k")) == RETRIED
     assert decode_row(RETRIED).first_key == "k"
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("data", [STORED, RETRIED], ids=["deleted", "retried"])
-def test_the_fourth_release_reads_the_row(data, tmp_path, tmp_path_factory):
-    code = f"from quorate.registry.outbox.rows import decode_row; assert decode_row({data}) == {ROW[:-2]}"
-    env = environment(source_of("71e70bd0", tmp_path_factory))
-    subprocess.run([sys.executable, "-c", code], env=env, cwd=tmp_path, check=True)

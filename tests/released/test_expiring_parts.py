@@ -1,9 +1,4 @@
-"""The parts that 0.4.0 does not know keep their formats, and 0.4.0 deletes them with their entity."""
-
-import sqlite3
-import subprocess
-import sys
-from contextlib import closing
+"""The parts of a state that expire keep their formats."""
 
 import pytest
 
@@ -16,46 +11,12 @@ from tests.registry.states.test_durable import simulate
 from tests.registry.states.test_way_back import double, order
 from tests.support import run
 
-from .code import environment, source_of
-
 FORMER = bytes.fromhex(
     "9194cb41d954fc426f0a81c410da372dafc9413dc6d4f6b78f1dba5f86009292c4057072696365c4010292c4080076657273696f6ec0"
 )
 DIGEST = bytes.fromhex("0000000000000000fffc00000000000000000000000000000000")
 EXPIRY = bytes.fromhex("01405b4000000000007ff0000000000000")
 MARK = bytes.fromhex("960101fcc4012dc40170c40165")
-
-PROGRAM = """
-import asyncio, sys, quorate
-
-step = int(sys.argv[1])
-
-class Sink(quorate.Durable, name="sink"):
-    def fail(self):
-        raise RuntimeError
-
-class Person(quorate.Durable, name="person"):
-    state_version, once_for_s = min(step, 1), 3600
-
-    def upgrade(self, old):
-        old.state["mail"] = ""
-
-    def put(self, mail):
-        self.state["mail"] = mail
-
-    def send(self):
-        self.node.entity(Sink, 1).after_save(Sink.fail)
-
-async def main():
-    async with quorate.Node(store=sys.argv[2], exports=[Person, Sink], preset="wan") as node:
-        ref = node.entity(Person, 1).within(60)
-        await ref.call(Person.put, "" if step else "erased@example.com")
-        if step == 2:
-            await ref.call(Person.send)
-            assert await node.entities(Person).delete(1)
-
-asyncio.run(main())
-"""
 
 
 def test_the_mark_of_a_call_keeps_its_format():
@@ -84,14 +45,3 @@ def test_the_replaced_values_keep_their_format():
             assert await read_by(0) == [2, 0, 0]
 
     simulate(main)
-
-
-@pytest.mark.long
-def test_the_fourth_release_deletes_them_beside_an_outbox(tmp_path, tmp_path_factory, monkeypatch):
-    monkeypatch.setenv("HOME", str(tmp_path))
-    old = environment(source_of("71e70bd0", tmp_path_factory))
-    for step, env in enumerate([old, None, old]):
-        command = [sys.executable, "-c", PROGRAM, str(step), f"sqlite://{tmp_path}/q.db"]
-        subprocess.run(command, env=env, cwd=tmp_path, check=True)
-        with closing(sqlite3.connect(tmp_path / "q.db")) as database:
-            assert (b"erased@".hex().upper() in "".join(database.iterdump())) == (step < 2)

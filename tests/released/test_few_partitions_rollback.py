@@ -1,78 +1,15 @@
-"""The last release does not run singletons with `partitioned = 64`, starts no second instance of them, and keeps their states.
-
-If it removes one, a later release deletes the state.
-"""
+"""What 0.6.0 has stored about singletons with `partitioned = 64`, during a rollback from 0.7.0, opens."""
 
 import subprocess
 import sys
 
 import pytest
 
-from .code import LAST, ROOT, environment, source_of
+from .code import ROOT, environment, source_of
 
 pytestmark = pytest.mark.long
 
-PROGRAM = """
-import asyncio, sys
-from dataclasses import dataclass
-import quorate
-
-class Room(quorate.Singleton[int], name="room"):
-    partitioned = 64
-
-    def take_over(self, state):
-        self.value = state or 0
-
-    def hand_over(self):
-        return self.value
-
-    def add(self):
-        self.value += 1
-        return self.value
-
-@dataclass
-class Count:
-    value: int = 0
-
-class Counter(quorate.Durable[Count], name="counter"):
-    partitioned = 64
-
-    def add(self):
-        self.state.value += 1
-        return self.state.value
-
-async def add(node, kind, key):
-    try:
-        return await (await node.singleton(quorate.Name(kind, f"{kind.__name__}/{key}"))).within(30).call(kind.add)
-    except quorate.QuorateError as error:
-        return type(error).__name__
-
-async def main(*prefixes):
-    async with quorate.Node(store="sqlite://quorate.db", topology="none", preset="local", exports=[Room, Counter]) as node:
-        await node.ready()
-        for prefix in prefixes:
-            results = [add(node, kind, f"{prefix}/{number}") for kind in (Room, Counter) for number in range(100)]
-            print(prefix, *set(await asyncio.gather(*results)))
-        await node.drain(30)
-
-quorate.run(main(*sys.argv[1:]))
-"""
-
-
-def test_they_rest_during_a_rollback_and_return_with_their_states(tmp_path, tmp_path_factory):
-    def add(source, *prefixes):
-        command = [sys.executable, "program.py", *prefixes]
-        options = {"cwd": tmp_path, "env": environment(source), "timeout": 120}
-        return subprocess.run(
-            command, capture_output=True, text=True, check=True, **options
-        ).stdout.splitlines()
-
-    (tmp_path / "program.py").write_text(PROGRAM)
-    assert add(ROOT, "new") == ["new 1"]
-    assert add(source_of(LAST, tmp_path_factory), "old", "new") == ["old 1", "new SingletonConflict"]
-    assert add(ROOT, "old", "new") == ["old 2", "new 2"]
-
-
+SIXTH, SEVENTH = "7c7612ce", "c604209c"
 OPERATOR = """
 import sys
 import quorate
@@ -109,7 +46,7 @@ quorate.run(main(*sys.argv[1:]))
 """
 
 
-def test_the_last_release_refuses_calls_and_removes_whole(tmp_path, tmp_path_factory):
+def test_a_removal_by_the_sixth_release_is_completed(tmp_path, tmp_path_factory):
     (tmp_path / "program.py").write_text(OPERATOR)
 
     def run(source, *orders):
@@ -117,11 +54,8 @@ def test_the_last_release_refuses_calls_and_removes_whole(tmp_path, tmp_path_fac
         options = {"cwd": tmp_path, "env": environment(source), "text": True}
         return subprocess.check_output(command, **options).splitlines()
 
-    assert run(ROOT, "visit kept", "visit removed") == ["1", "1"]
-    call, _, removal, creation = run(
-        source_of(LAST, tmp_path_factory), "visit kept", "ask kept", "remove removed", "visit removed"
-    )
-    assert "needs Quorate 0.7" in call and removal == "None" and "its name is not free" in creation
+    assert run(source_of(SEVENTH, tmp_path_factory), "visit kept", "visit removed") == ["1", "1"]
+    run(source_of(SIXTH, tmp_path_factory), "visit kept", "ask kept", "remove removed")
     assert run(ROOT, "visit kept", "visit removed", "kinds all") == ["2", "1", "room"]
 
 
@@ -177,13 +111,13 @@ quorate.run(main(sys.argv[1]))
 """
 
 
-def test_references_and_messages_that_the_last_release_has_saved_reach_them(tmp_path, tmp_path_factory):
+def test_references_and_messages_that_the_sixth_release_has_saved_reach_them(tmp_path, tmp_path_factory):
     (tmp_path / "program.py").write_text(SENDER)
 
     def run(source, order):
         command = [sys.executable, "program.py", order]
         return subprocess.check_output(command, cwd=tmp_path, env=environment(source), text=True, timeout=120)
 
-    run(ROOT, "create")
-    run(source_of(LAST, tmp_path_factory), "old")
+    run(source_of(SEVENTH, tmp_path_factory), "create")
+    run(source_of(SIXTH, tmp_path_factory), "old")
     assert run(ROOT, "new").split() == [f"{one}{number}" for one in ("old", "new") for number in range(50)]

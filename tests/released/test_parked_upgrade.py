@@ -1,4 +1,7 @@
-"""A real node of the last release parks states. They are merged once, while the cluster is upgraded node by node."""
+"""A real node of the last release parks states. They are merged once, while the cluster is upgraded node by node.
+
+Each kind has two objects. The second one is parked in the middle of a message.
+"""
 
 import json
 import shutil
@@ -7,22 +10,32 @@ from pathlib import Path
 
 import pytest
 
+from .club import KINDS
 from .code import LAST, ROOT, Running, node_names, source_of
 
 PROGRAM = """
 import asyncio, json, os, sys
 import quorate
-from club import EXPORTS, KINDS, Guests, find, first_on
+from club import EXPORTS, KINDS, SLOW_CALLS, Guests, find, first_on
 
 async def obey(node, order, word=None, *keys):
     if order == "own":
-        return [await first_on(node.name, node, kind) for kind in KINDS]
+        unused = iter(range(1000))
+        return [await first_on(node.name, node, kind, unused) for kind in [*KINDS] * 2]
     if order == "unpark":
         async with asyncio.timeout(120):
             while os.path.exists(f"{node.name}/parked/states.log"):
                 await asyncio.sleep(0.05)
         return None
-    refs = [await find(node, kind, int(key)) for kind, key in zip(KINDS, keys)]
+    refs = [await find(node, kind, int(key)) for kind, key in zip([*KINDS] * 2, keys)]
+    if order == "change":
+        for ref in refs[:len(KINDS)]:
+            await ref.call(Guests.add, word)
+        for ref in refs[len(KINDS):]:
+            ref.cast(Guests.add_slowly, word)
+        while len(SLOW_CALLS) < len(KINDS):
+            await asyncio.sleep(0.05)
+        return None
     if order != "await":
         return [await ref.call(getattr(Guests, order), word) for ref in refs]
     async with asyncio.timeout(120):
@@ -73,7 +86,7 @@ def test_the_states_that_an_old_node_has_parked_are_merged_once(merger, tmp_path
         start(old, a, b, c)
         keys = json.loads(nodes[a].ask("own"))
         tell(a, "save saved")
-        tell(a, "add parked")
+        tell(a, "change parked")
         for name in (b, c):
             nodes[name].kill()
         nodes[a].stop()
@@ -86,7 +99,8 @@ def test_the_states_that_an_old_node_has_parked_are_merged_once(merger, tmp_path
         if merger == "new":
             upgrade(b, c)
         start(old if merger == "new" else ROOT, a)
-        merged_once = [["living", "parked", "saved"]] * len(keys)
+        merged_once = [["living", "parked", "saved"]] * len(KINDS)
+        merged_once += [["interrupted", "living", "parked", "saved"]] * len(KINDS)
         assert tell(b, "await parked") == merged_once
         upgrade(*([a] if merger == "new" else [b, c]))
         nodes[a].ask("unpark")

@@ -1,4 +1,4 @@
-"""The formats of `club.py` open as 7c7612ce has stored them. `write_club.py` says how each cluster came about."""
+"""The formats of `club.py` open as 7c7612ce and each later release have stored them. `write_club.py` says how each cluster came about."""
 
 import pytest
 
@@ -23,12 +23,12 @@ def in_cluster(release, folder, steps):
     simulate(main)
 
 
-async def check_merged_once(sim, objects, *more):
+async def check_merged_once(sim, objects, *more, word="parked"):
     """Also after all nodes have started again."""
     for _ in range(2):
         await sim.run_for(60)
         for kind, key, is_interrupted in objects:
-            expected = ["saved", "parked", "living", *["interrupted"] * is_interrupted, *more]
+            expected = ["saved", word, "living", *["interrupted"] * is_interrupted, *more]
             ref = await find(sim.node("n2"), kind, key)
             assert await ref.call(Guests.read) == sorted(expected), (kind, key)
         for name in filter(sim.running, sim.names):
