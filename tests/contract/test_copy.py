@@ -1,0 +1,620 @@
+"""The result of `hand_over` is copied after each message. That copy is saved, and an object starts again from it."""
+
+import asyncio
+import contextlib
+import time
+from collections import Counter
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import simulate
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+
+from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage, staged, subjects_of
+
+SAVE_S = 5.0
+CUT_S = 10.0
+
+
+class Saves(quorate.Singleton[dict]):
+    """It has no `reconcile`, so it saves before it replies."""
+
+    def __init__(self, world):
+        self.notes = vars(world).setdefault("notes", {}).setdefault(type(self).__qualname__, [])
+
+    def take_over(self, state):
+        self.counts = Counter(state or {})
+        self.shown = {}
+
+    def hand_over(self):
+        return dict(self.counts)
+
+    def read(self):
+        return {word: count for word, count in self.counts.items() if count}
+
+    def add(self, word="n"):
+        self.counts[word] += 1
+        return self.counts[word]
+
+    def add_and_read_all(self):
+        self.shown["n"] = self.add()
+        return self.shown
+
+    def put(self, word, value):
+        self.counts[word] = value
+
+    def grow(self):
+        self.counts["padding"] = bytes(CHECKPOINT_BYTES)
+
+    def spoil(self):
+        self.counts["half"] = object()
+
+    async def fail(self, how, after_s=0.0):
+        self.add("half")
+        await asyncio.sleep(after_s)
+        if how == "timeout":
+            async with asyncio.timeout(0.1):
+                await asyncio.sleep(1)
+        raise quorate.Exit("normal") if how == "exit" else ValueError(how)
+
+    @quorate.raises(ValueError)
+    def refuse(self):
+        self.add()
+        raise ValueError
+
+    def leave(self):
+        raise quorate.Exit("normal", reply=self.add())
+
+    @quorate.reentrant
+    async def add_in(self, after_s):
+        await asyncio.sleep(after_s)
+        return self.add()
+
+    def add_later(self):
+        async def work():
+            await asyncio.sleep(0.5)
+            caller.reply(self.add())
+
+        caller = self.caller()
+        self.task = asyncio.create_task(work())
+        return caller.later()
+
+    async def tickets(self):
+        while True:
+            yield self.add()
+            await asyncio.sleep(1)
+
+    async def pairs(self):
+        while True:
+            self.add("left")
+            await asyncio.sleep(1)
+            yield self.add("right")
+
+    async def remind(self, after_s):
+        await self.set_reminder(self.ring, after_s=after_s)
+
+    def ring(self):
+        self.notes.append(self.add())
+
+    def count_on(self):
+        async def work():
+            while True:
+                await asyncio.sleep(0.1)
+                self.notes.append(self.add())
+
+        self.task = asyncio.create_task(work())
+
+    def save_then_assign(self):
+        async def work():
+            quorate.Ref.of(self).cast(type(self).read)
+            await self.checkpoint({**self.counts, "given": 1})
+            self.notes.append("confirmed")
+            self.counts["given"] = 1
+
+        self.task = asyncio.create_task(work())
+
+    async def add_and_save(self):
+        self.add()
+        await self.checkpoint()
+
+
+class Merges(Saves):
+    """It replies first. `notes` may have what its next merges do halfway."""
+
+    async def reconcile(self, parked):
+        self.counts.update(parked.state)
+        self.counts.subtract(parked.base or {})
+        if self.notes and callable(self.notes[0]):
+            await self.notes.pop(0)(self)
+
+
+class Releases(Merges):
+    def terminate(self, reason):
+        self.notes.append("terminate")
+
+
+class Seldom(Merges):
+    copy_every_s = 60
+
+
+def notes(stage, key):
+    return stage.world.notes[key]
+
+
+def losses(caplog):
+    return [record.getMessage() for record in caplog.records if getattr(record, "quorate_loss", False)]
+
+
+async def cut_off(stage, worker=FIRST):
+    stage.sim.isolate(worker)
+    await stage.sim.run_for(CUT_S)
+
+
+async def heal(stage):
+    stage.sim.heal()
+    await stage.sim.run_for(20)
+
+
+async def kill(stage):
+    stage.sim.kill(FIRST)
+    await stage.sim.run_for(CUT_S)
+
+
+def begin(stage, method, *args):
+    return asyncio.ensure_future(stage.ask(method, *args))
+
+
+# What is acknowledged
+
+
+@on_stage(Saves, Merges)
+async def test_a_partition_loses_nothing_and_reports_no_loss(stage, caplog):
+    await stage.tell("add")
+    await stage.tell("add")
+    await cut_off(stage)
+    await stage.tell("add")
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 3})
+    assert losses(caplog) == []
+
+
+@pytest.mark.parametrize("method", ["add", "refuse", "leave", "add_later"])
+@on_stage(Saves)
+async def test_without_reconcile_each_kind_of_reply_survives_a_kill(stage, method):
+    async def ask(one):
+        with contextlib.suppress(ValueError):
+            await stage.call(one, method)
+
+    with stage.slow_writes(0.2):
+        await stage.each(ask)
+        await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Saves)
+async def test_without_reconcile_an_item_of_a_stream_survives_a_kill(stage):
+    async def first_ticket(one):
+        async with contextlib.aclosing((await stage.ref(one)).stream(one.cls.tickets)) as tickets:
+            return await anext(tickets)
+
+    with stage.slow_writes(0.2):
+        assert set(await stage.each(lambda one: stage.sim.start(CLIENT, first_ticket(one)))) == {1}
+        await kill(stage)
+    assert await stage.ask("add") == stage.all_are(2)
+
+
+@on_stage(Saves)
+async def test_queued_messages_share_a_write_and_keep_their_own_replies(stage):
+    store = stage.sim.node(CLIENT).store
+    for one in stage.subjects:
+        await stage.call(one, "read")
+        before = store.status().revision
+        with stage.slow_writes(0.05):
+            replies = await asyncio.gather(*[stage.call(one, "add_and_read_all") for _ in range(50)])
+        assert sorted(reply["n"] for reply in replies) == list(range(1, 51))
+        assert store.status().revision - before <= 3
+
+
+@on_stage(Saves)
+async def test_a_change_that_nobody_was_told_of_is_no_loss(stage, caplog):
+    await stage.tell("add")
+    stage.sim.isolate(FIRST)
+    for one in stage.subjects:
+        with pytest.raises(quorate.OutcomeUnknown):
+            await stage.call(one, "add", "unsaved", via=FIRST, within=0.1)
+    await stage.sim.run_for(CUT_S)
+    await stage.tell("add")
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 2})
+    assert losses(caplog) == []
+    assert not stage.sim.node(FIRST).singletons.parked()
+
+
+@on_stage(Merges)
+async def test_with_reconcile_a_change_is_saved_in_the_background(stage):
+    await stage.tell("add")
+    await stage.sim.run_for(SAVE_S + 0.5)
+    await stage.tell("add", "unsaved")
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Saves, Merges)
+async def test_the_changes_of_a_task_are_saved_without_any_message(stage):
+    await stage.tell("count_on")
+    await stage.sim.run_for(30)
+    await kill(stage)
+    for key, state in (await stage.ask("read")).items():
+        assert 0 <= len(notes(stage, key)) - state["n"] <= 10 * SAVE_S + 1
+
+
+@on_stage(Merges)
+async def test_a_reminder_ends_only_when_its_change_is_saved(stage):
+    await stage.tell("remind", 20)
+    await stage.until(lambda: all(stage.seen(lambda key: notes(stage, key)).values()))
+    await stage.sim.run_for(1)
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+class Bills(Merges):
+    @quorate.every(60)
+    async def bill(self):
+        self.ring()
+
+
+def test_a_run_of_a_job_ends_only_when_its_change_is_saved():
+    async def main():
+        async with staged([one for one in subjects_of(Bills) if one.kind != "entity"]) as stage:
+            await stage.until(lambda: all(stage.seen(lambda key: notes(stage, key)).values()))
+            await stage.sim.run_for(0.5)
+            await kill(stage)
+            assert await stage.ask("read") == stage.all_are({"n": 1})
+
+    simulate(main)
+
+
+# Failures
+
+
+@pytest.mark.parametrize("how", ["bug", "timeout", "exit"])
+@on_stage(Saves, Merges)
+async def test_a_failed_message_changes_nothing_and_takes_nothing_along(stage, how, caplog):
+    added, failed = begin(stage, "add"), begin(stage, "fail", how)
+    assert await added == stage.all_are(1)
+    assert await failed == stage.all_are(quorate.CalleeExited if how == "exit" else quorate.RemoteError)
+    await stage.sim.run_for(1)
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+    assert losses(caplog) == []
+
+
+@on_stage(Saves, Merges)
+async def test_a_message_that_is_cut_off_changes_nothing(stage):
+    await stage.tell("add")
+    failed = begin(stage, "fail", "bug", 60)
+    await stage.sim.run_for(1)
+    await cut_off(stage)
+    await stage.tell("add")
+    await heal(stage)
+    await failed
+    assert await stage.ask("read") == stage.all_are({"n": 2})
+
+
+@on_stage(Saves, Merges)
+async def test_a_message_that_outlasts_a_stop_changes_nothing(stage, caplog):
+    await stage.tell("add")
+    failed = begin(stage, "fail", "bug", 600)
+    await stage.sim.run_for(1)
+    await stage.sim.stop(FIRST)
+    await failed
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+    assert losses(caplog) == []
+
+
+@on_stage(Merges)
+async def test_a_failed_message_keeps_what_a_task_has_done_before(stage):
+    await stage.tell("count_on")
+    await stage.sim.run_for(3.05)
+    await stage.ask("fail", "bug")
+    assert await stage.ask("read") == stage.seen(lambda key: {"n": len(notes(stage, key))})
+
+
+@on_stage(Saves, Merges)
+async def test_a_reentrant_call_that_ends_inside_a_failing_message_is_undone_with_it(stage):
+    added = begin(stage, "add_in", 0.5)
+    await stage.sim.run_for(0.2)
+    await stage.ask("fail", "bug", 1)
+    assert await added == stage.all_are(quorate.CalleeExited)
+    assert await stage.ask("read") == stage.all_are({})
+
+
+@on_stage(Saves, Merges)
+async def test_a_stream_that_is_closed_between_two_changes_keeps_both(stage):
+    async def first_pair(one):
+        async with contextlib.aclosing((await stage.ref(one)).stream(one.cls.pairs)) as pairs:
+            await anext(pairs)
+            await asyncio.sleep(0.5)
+
+    await stage.each(lambda one: stage.sim.start(CLIENT, first_pair(one)))
+    assert await stage.ask("read") == stage.all_are({"left": 2, "right": 2})
+
+
+@pytest.mark.parametrize(("method", "cause"), [("spoil", "EncodeError"), ("grow", "copy_every_s")])
+@on_stage(Saves, Merges)
+async def test_a_state_that_cannot_be_saved_fails_its_message(stage, method, cause):
+    await stage.tell("add")
+    for one in stage.subjects:
+        with pytest.raises(quorate.RemoteError, match=cause):
+            await stage.call(one, method)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+class Empties(Saves):
+    def hand_over(self):
+        return self.read() or None
+
+
+@on_stage(Empties)
+async def test_none_is_a_state(stage):
+    await stage.tell("add")
+    await stage.tell("put", "n", 0)
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({})
+
+
+class Shares(Merges):
+    def take_over(self, state):
+        self.counts = {"n": 1} if state is None else state
+
+    def hand_over(self):
+        return self.counts
+
+    def spoil(self):
+        self.counts["n"] += 1
+        raise ValueError
+
+
+@on_stage(Shares)
+async def test_a_state_shares_nothing_with_its_copy(stage):
+    await stage.tell("read")
+    for _ in range(2):
+        await stage.ask("spoil")
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+# Checkpoints
+
+
+@on_stage(Saves)
+async def test_no_copy_replaces_a_checkpoint_before_its_caller_has_gone_on(stage):
+    with stage.slow_writes(0.2):
+        await stage.tell("save_then_assign")
+        await stage.until(lambda: all(stage.seen(lambda key: notes(stage, key)).values()), step_s=0.01)
+        await stage.sim.run_for(1)
+        await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"given": 1})
+
+
+@on_stage(Merges, Seldom)
+async def test_a_checkpoint_without_an_argument_saves_the_result_of_hand_over(stage):
+    await stage.tell("add_and_save")
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+# Merges
+
+
+async def park_and_go_on(stage, halfway):
+    """Leave two changes on the first worker, and make one on the second."""
+    await stage.tell("add", "parked")
+    await stage.tell("add", "parked")
+    await cut_off(stage)
+    await stage.tell("add")
+    for one in stage.subjects:
+        notes(stage, one.key)[:] = [halfway]
+
+
+MERGED = {"parked": 2, "n": 1}
+
+
+@pytest.mark.parametrize("error", [OSError(), quorate.CallerError(ValueError())], ids=["bug", "declared"])
+@on_stage(Merges, Releases, Seldom)
+async def test_a_failed_merge_is_undone_even_after_a_checkpoint(stage, error):
+    async def fail(server):
+        await server.checkpoint(server.hand_over())
+        raise error
+
+    await park_and_go_on(stage, fail)
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are(MERGED)
+
+
+@on_stage(Merges)
+async def test_a_task_cannot_save_half_of_a_merge(stage):
+    async def save_often(server):
+        while True:
+            await asyncio.sleep(0.5)
+            await server.checkpoint(server.hand_over())
+
+    async def fail_slowly(_):
+        await asyncio.sleep(3)
+        raise OSError
+
+    for one in stage.subjects:
+        one.cls.handle_info = lambda self, _: setattr(self, "task", asyncio.create_task(save_often(self)))
+    await park_and_go_on(stage, fail_slowly)
+    for one in stage.subjects:
+        (await stage.sim.start(CLIENT, stage.ref(one))).send("begin")
+    await stage.sim.run_for(1)
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are(MERGED)
+
+
+@pytest.mark.parametrize("kind", range(3))
+def test_a_second_cut_between_a_merge_and_its_save_loses_nothing(kind):
+    async def main():
+        async with staged([subjects_of(Merges)[kind]]) as stage:
+            cut = []
+
+            async def cut_again(_):
+                stage.sim.isolate(SECOND)
+                cut.append(True)
+
+            await park_and_go_on(stage, cut_again)
+            await stage.pin(SECOND)
+            await stage.tell("add", "unsaved")
+            await stage.start(THIRD)
+            stage.sim.heal()
+            await stage.until(lambda: cut)
+            await stage.sim.run_for(CUT_S)
+            await stage.tell("add", "third")
+            await stage.sim.run_for(30)
+            await heal(stage)
+            assert await stage.ask("read") == stage.all_are(MERGED | {"unsaved": 1, "third": 1})
+
+    simulate(main)
+
+
+@on_stage(Releases)
+async def test_a_merge_runs_no_other_hook(stage):
+    async def nothing(_):
+        return
+
+    await park_and_go_on(stage, nothing)
+    await stage.pin(SECOND)
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are(MERGED)
+    assert stage.seen(lambda key: notes(stage, key)) == stage.all_are([])
+
+
+# `copy_every_s`
+
+
+@on_stage(Seldom)
+async def test_a_seldom_copy_is_taken_for_a_partition_and_may_be_large(stage):
+    await stage.tell("add", "parked")
+    await cut_off(stage)
+    await stage.tell("add")
+    await stage.tell("grow")
+    await stage.pin(SECOND)
+    await heal(stage)
+    assert await stage.ask("add", "parked") == stage.all_are(2)
+    assert await stage.ask("add") == stage.all_are(2)
+
+
+@on_stage(Seldom)
+async def test_a_failure_goes_back_to_a_seldom_copy_and_says_so(stage, caplog):
+    await stage.tell("add")
+    await stage.sim.run_for(Seldom.copy_every_s + 1)
+    await stage.tell("add", "lost")
+    await stage.ask("fail", "bug")
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+    assert len(losses(caplog)) == len(stage.subjects)
+
+
+# The lease
+
+
+@pytest.mark.parametrize("resumes", [False, True], ids=["killed in it", "killed after it"])
+def test_in_a_grace_the_unsaved_changes_are_on_the_disk_and_count_once(resumes):
+    async def main():
+        subjects = subjects_of(Merges, Seldom)
+        async with quorate.jepsen_like.Simulation(seed=1, nodes=3, start=False, grace_s=120) as sim:
+            for name in sim.names:
+                sim.configure(name, exports=[quorate.factory(one.cls, sim) for one in subjects])
+                sim.restart(name)
+
+            async def call(one, method):
+                node = await sim.up("n1")
+                name = quorate.Name(one.cls, one.key)
+                ref = (
+                    node.entity(one.cls, one.key)
+                    if one.kind == "entity"
+                    else await node.singleton(name, timeout_s=60)
+                )
+                return await ref.within(60).call(getattr(one.cls, method))
+
+            async def ask(method):
+                await sim.up("n1")
+                return await asyncio.gather(*[sim.start("n1", call(one, method)) for one in subjects])
+
+            await ask("add")
+            for name in sim.names:
+                sim.isolate(name)
+            await sim.run_for(20)
+            if resumes:
+                sim.heal()
+                await ask("add_and_save")
+            for name in sim.names:
+                sim.crash(name)
+            sim.heal()
+            for name in sim.names:
+                sim.restart(name)
+            await sim.run_for(60)
+            assert await ask("read") == [{"n": 1 + resumes}] * len(subjects)
+
+    simulate(main)
+
+
+class Blocks(quorate.Singleton[int]):
+    """It keeps no state."""
+
+    def __init__(self, world):
+        self.world = world
+
+    def where(self):
+        return self.pid.node
+
+    def block(self):
+        time.sleep(8)
+        return "late"
+
+
+@pytest.mark.parametrize("via", [CLIENT, FIRST])
+@pytest.mark.parametrize("kind", range(3))
+def test_no_reply_leaves_after_the_lease(kind, via):
+    async def main():
+        async with staged([one := subjects_of(Blocks)[kind]]) as stage:
+            await stage.call(one, "where", via=via)
+            with pytest.raises(quorate.CallError) as raised:
+                await stage.call(one, "block", via=via)
+            assert raised.value.outcome == "unknown"
+
+    simulate(main)
+
+
+# What is refused
+
+
+def test_an_async_hand_over_is_refused():
+    with pytest.raises(TypeError, match="Release resources in terminate"):
+
+        class Waits(Saves):
+            async def hand_over(self):
+                return {}
+
+
+class Forgets(quorate.Singleton[int]):
+    async def save(self):
+        await self.checkpoint(1)
+
+
+@pytest.mark.parametrize(
+    ("base", "members", "cure"),
+    [
+        (Forgets, {"hand_over": lambda self: 1}, "Define take_over"),
+        (Saves, {"copy_every_s": 10}, "hand_over and reconcile"),
+        (Merges, {"copy_every_s": 0}, "over 0"),
+    ],
+)
+def test_hooks_that_would_lose_the_state_are_refused_at_the_start(base, members, cure):
+    with pytest.raises(quorate.ConfigError, match=cure), quorate.Sandbox(type("Wrong", (base,), members)):
+        pytest.fail("it has started")
+
+
+def test_a_checkpoint_without_take_over_is_refused():
+    with quorate.Sandbox(Forgets) as box, pytest.raises(quorate.RemoteError, match="Define take_over"):
+        box.singleton(quorate.Name(Forgets, "forgets")).call(Forgets.save)
