@@ -1,12 +1,13 @@
 """A game room, which keeps each player's best score. `server.py` serves it, and `test_room.py` tests it under faults.
 
-Scores are in memory. A deploy hands them over, and they are merged after a network partition.
-A crash loses those since the last checkpoint. If you may lose none, use a `Durable`.
+Scores are saved in the background. A deploy hands them over, and they are merged after a network partition.
+A killed node loses those of about the last 5 s. If you may lose none, delete `reconcile`: then each reply waits for its save.
 """
 
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Annotated
 
 import quorate
 
@@ -14,7 +15,10 @@ import quorate
 @dataclass(frozen=True)
 class Board:
     game: str
-    scores: dict[str, int] = field(default_factory=dict)
+    scores: dict[str, Annotated[int, quorate.Merge.MAXIMUM]] = field(default_factory=dict)
+
+
+merge_boards = quorate.Merge(Board, first=None)  # each room is created with a board
 
 
 class Room(quorate.Singleton[Board], name="room"):
@@ -28,22 +32,13 @@ class Room(quorate.Singleton[Board], name="room"):
     def hand_over(self) -> Board:
         return self.board
 
-    async def reconcile(self, parked: quorate.Parked[Board]) -> None:
-        """Add the scores of an owner that was cut off. Doing that twice changes nothing."""
-        for player, points in parked.state.scores.items():
-            self.score(player, points)
-        await self.checkpoint(self.board)
-
-    @quorate.every(5)  # seconds
-    async def save(self) -> None:
-        await self.checkpoint(self.board)
+    def reconcile(self, parked: quorate.Parked[Board]) -> None:
+        self._show(merge_boards(self.board, parked))
 
     @quorate.idempotent  # so the call is repeated if its owner is lost
     def score(self, player: str, points: int) -> None:
         if points > self.board.scores.get(player, 0):
-            self.board = Board(self.board.game, self.board.scores | {player: points})
-            self.changed.set()
-            self.changed = asyncio.Event()
+            self._show(Board(self.board.game, self.board.scores | {player: points}))
 
     @quorate.idempotent
     @quorate.reentrant  # other calls go on while this one waits
@@ -53,6 +48,11 @@ class Room(quorate.Singleton[Board], name="room"):
             with suppress(TimeoutError):
                 await asyncio.wait_for(self.changed.wait(), 1)
         return self.board
+
+    def _show(self, board: Board) -> None:
+        self.board = board
+        self.changed.set()
+        self.changed = asyncio.Event()
 
 
 def name_of(room: str) -> quorate.Name[Room]:
