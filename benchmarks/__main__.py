@@ -30,6 +30,7 @@ from .rows import (
     placement,
     pools,
     reminders,
+    saves,
     scale,
     served,
     sessions,
@@ -64,6 +65,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "reminders": reminders.rows,
     "simulation": simulation.rows,
     "singletons": singletons.rows,
+    "saves": saves.rows,
     "placement": placement.rows,
     "outages": outages.rows,
     "million": million.rows,
@@ -76,6 +78,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
 LARGE = (
     "reminders",
     "singletons",
+    "saves",
     "placement",
     "outages",
     "million",

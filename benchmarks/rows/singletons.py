@@ -28,6 +28,10 @@ class Room(quorate.Singleton[int], name="room"):
     def hand_over(self) -> int:
         return self.visits
 
+    def reconcile(self, parked: quorate.Parked[int]) -> None:
+        """With this, a room replies without waiting for a save, as those of the peers do."""
+        self.visits += parked.state - (parked.base or 0)
+
     def visit(self) -> str:
         self.visits += 1
         return self.pid.node
