@@ -18,6 +18,8 @@ BURST = 100  # increments of one counter while it moves
 STILL_S = 2.0  # without a move, before a step that expects none
 CUT_S = 4.0  # longer than a session lasts without a renewal
 LOOK_S = 0.1
+VOTES_BEFORE_CUT = ["yes"] * 7 + ["no"] * 3
+VOTES_DURING_CUT = ["yes"] * 4 + ["maybe"]
 PROMISES = {
     "counters": "every counter: acknowledged <= value <= attempted",
     "replies": "no value was returned twice, and none came from old state",
@@ -160,10 +162,13 @@ async def _cut_from_nodes(scene: Scene) -> None:
 async def _cut_from_store(scene: Scene) -> None:
     await scene.settled()
     cut, names, counters = await _aim_at_leader(scene, "cutting off")
-    context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
+    context, demo = scene.cluster.context, scene.demo
     alone, others = (
         ("the minority", "the majority") if scene.replicated else ("without the store, it", "the others")
     )
+    await context.on(cut, demo.fetch_poll)
+    await context.on(cut, demo.vote, VOTES_BEFORE_CUT)
+    cut_s = scene.now
     await scene.cluster.isolate(cut)
     taking = scene.meanwhile(scene.take(names, scene.others(cut)))
     replies = await context.on(cut, demo.probe)
@@ -181,12 +186,24 @@ async def _cut_from_store(scene: Scene) -> None:
     took_s = await scene.at_work()
     scene.check(f"all counters continue on {others}", True, f"each acknowledged again within {took_s:.2f} s")
     scene.check("the cut-off node acknowledges nothing", not scene.acknowledged(lost_s, via=[cut]))
+    await _vote_elsewhere(scene, cut)
     # Writes of the old owners arrive after those of the new ones, as if the network had delayed them.
     accepted = [demo.write(context, key, old.fence, cut) for key, old in counters.items()]
     scene.check(
         "an effect of the old owner that arrives late is refused by its fence",
         not any(accepted),
         f"{len(accepted)} sent, {accepted.count(False)} refused",
+    )
+
+
+async def _vote_elsewhere(scene: Scene, cut: str) -> None:
+    context, via = scene.cluster.context, scene.others(cut)[0]
+    votes, owner = await context.on(via, scene.demo.read_poll)
+    await context.on(via, scene.demo.vote, VOTES_DURING_CUT)
+    scene.check(
+        "a poll that saves in the background continues elsewhere",
+        owner != cut,
+        f"on {owner}, with {sum(votes.values())} of {len(VOTES_BEFORE_CUT)} votes; it gets {len(VOTES_DURING_CUT)} more",
     )
 
 
@@ -199,13 +216,22 @@ async def heal(scene: Scene) -> None:
         "increments through every node are acknowledged",
         lambda: all(scene.acknowledged(since_s, via=[node]) for node in scene.nodes),
     )
-    if scene.cluster.store.direct:  # the counters were handed over, so no state was parked
-        return
-    reconciled = [op for op in scene.cluster.context.entries if op.f == "reconciled"]
+    if not scene.cluster.store.direct:  # otherwise the node could hand over, so no state was parked
+        await _check_merged_votes(scene)
+
+
+async def _check_merged_votes(scene: Scene) -> None:
+    context, deadline_s = scene.cluster.context, scene.now + WAIT_S
+    cast = dict(Tally(VOTES_BEFORE_CUT + VOTES_DURING_CUT))
+    while True:
+        votes, _ = await context.on(scene.nodes[0], scene.demo.read_poll)
+        if votes == cast or scene.now >= deadline_s:
+            break
+        await context.sleep(LOOK_S)
     scene.check(
-        "the cut-off node had acknowledged nothing that the new owners lack",
-        not any(op.value["ahead"] for op in reconciled),
-        f"{len(reconciled)} of its counters had unsaved state, which the new owners received",
+        "the poll merges the votes from both sides of the cut, and counts each once",
+        votes == cast,
+        ", ".join(f"{count} {answer}" for answer, count in votes.items()),
     )
 
 

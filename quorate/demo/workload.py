@@ -1,4 +1,4 @@
-"""The application of the demo: singleton counters, and processes that have names.
+"""The application of the demo: singleton counters, a poll, and processes that have names.
 
 Each node has an object of `Demo`, and so has the harness (see `RunContext`). All their processes read the same clock. A
 claim is recorded as held once it is registered, and as released when its process exits, which is shortly after
@@ -9,7 +9,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import ClassVar, TypeVar
+from typing import Annotated, ClassVar, TypeVar
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, Overloaded
 from quorate.core import CallError, ExitSignal, Process, Ref
@@ -19,7 +19,7 @@ from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.testing.outcomes import outcome_of
 from quorate.jepsen_like.verdict import Verdict
 from quorate.jepsen_like.workloads import PlannedOp, RunContext, Workload, no_surprises
-from quorate.registry import Claim, Name, NameTaken, Parked, Singleton
+from quorate.registry import Claim, Merge, Name, NameTaken, Parked, Singleton
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ EAGER = 3  # the names that a node tries to register even while it sees their ow
 
 
 class Counter(Singleton[int]):
-    """A counter. It saves each value in the store before it replies, so no acknowledged increment is lost."""
+    """A counter. It has no `reconcile`, so each value is saved before its reply, and no acknowledged increment is lost."""
 
     context: ClassVar[RunContext]
 
@@ -43,13 +43,8 @@ class Counter(Singleton[int]):
     def hand_over(self) -> int:
         return self._value
 
-    def reconcile(self, parked: Parked[int]) -> None:
-        """Only report it. This owner started from a checkpoint with everything that the other had acknowledged."""
-        self.context.note("counters", "reconciled", str(self.name), {"ahead": parked.state > self._value})
-
-    async def increment(self) -> int:
+    def increment(self) -> int:
         """Add 1, write to a device outside of the cluster, and return the new value."""
-        await self.checkpoint(self._value + 1)
         self._value += 1
         self.context.tell(Demo.write, str(self.name), self.fence, self.context.short(self.pid.node))
         return self._value
@@ -59,10 +54,41 @@ class Counter(Singleton[int]):
         return self._value, self.fence, self.context.short(self.pid.node)
 
 
+type Votes = dict[str, Annotated[int, Merge.ADD]]  # by answer
+
+merge_votes = Merge(Votes, first={})
+
+
+class Poll(Singleton[Votes]):
+    """Counts votes. It has `reconcile`, so it replies before it saves, and a new owner can lack the last votes until a merge."""
+
+    movable = False
+
+    def take_over(self, state: Votes | None) -> None:
+        self._votes = state or {}
+
+    def hand_over(self) -> Votes:
+        return self._votes
+
+    def reconcile(self, parked: Parked[Votes]) -> None:
+        self._votes = merge_votes(self._votes, parked)
+
+    def vote(self, answers: list[str]) -> None:
+        for answer in answers:
+            self._votes[answer] = self._votes.get(answer, 0) + 1
+
+    def read(self) -> tuple[dict[str, int], str]:
+        """Return the votes and the full name of the node."""
+        return dict(self._votes), self.pid.node
+
+
+POLL = Name(Poll, "poll")
+
+
 class Demo(Workload):
     """The clients increment `keys` in turn. The steps of the demo call the other methods."""
 
-    exports = (Counter,)
+    exports = (Counter, Poll)
 
     def __init__(self, keys: Sequence[str] = KEYS) -> None:
         self.keys = keys
@@ -116,6 +142,29 @@ class Demo(Workload):
         if key not in self._counters:
             self._counters[key] = (await context.node(node).singleton(Name(Counter, key))).within(CALL_S)
         return self._counters[key]
+
+    # -- the poll, on a node -------------------------------------------------------------------------------
+
+    async def fetch_poll(self, context: RunContext, node: str) -> None:
+        """Start the poll, and wait until it runs on this node."""
+        here = context.node(node)
+        await here.singleton(POLL)
+        await here.singletons.move(POLL, here.name)
+        while (await self.read_poll(context, node))[1] != node:
+            await context.sleep(RETRY_S)
+        await here.singletons.move(POLL, None)
+
+    async def vote(self, context: RunContext, node: str, answers: list[str]) -> None:
+        await (await context.node(node).singleton(POLL)).call(Poll.vote, answers)
+
+    async def read_poll(self, context: RunContext, node: str) -> tuple[dict[str, int], str]:
+        """Wait until the poll replies. Returns its votes and its node."""
+        while True:
+            with suppress(CallError, NoQuorum, OutcomeUnknown):
+                poll = await context.node(node).singleton(POLL)
+                votes, owner = await poll.within(CALL_S).call(Poll.read)
+                return votes, context.short(owner)
+            await context.sleep(RETRY_S)
 
     # -- names, on a node ----------------------------------------------------------------------------------
 
