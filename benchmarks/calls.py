@@ -46,8 +46,8 @@ class Limit:
 
 LIMITS = {
     "local call to a pid": Limit(recorded=2, budget=2),
-    "local call to a singleton": Limit(recorded=13, budget=20),
-    "local call to an entity": Limit(recorded=14, budget=24),
+    "local call to a singleton": Limit(recorded=15, budget=20),
+    "local call to an entity": Limit(recorded=16, budget=24),
     "remote call to a pid": Limit(recorded=42, budget=45),
     "remote call to a singleton": Limit(recorded=65, budget=65),
     "remote call to an entity": Limit(recorded=67, budget=70),
