@@ -1,13 +1,12 @@
-"""The names, arguments and ports of earlier releases, so that programs written for them keep working.
+"""The names, arguments and ports of releases before 0.7.0. Only what the manual of 0.7.0 shows is promised, so add none.
 
-Each one warns with a `DeprecationWarning` that names its replacement and points at the caller's line. None is ever removed.
+Each one warns with a `DeprecationWarning` that names its replacement and points at the caller's line.
 Only modules that have moved, and the members that have moved to `node.lowlevel`, are silent.
 
 The rest of the library knows only today's names, and a test runs it without this module. The last line of a package's `__init__.py` calls its `install_in_...`,
 which adds the old ones from outside. A module that is loaded later than its package calls `install_in_module`.
 So they are there however a name is reached. Type checkers and the reference do not
-see them. To rename something public, add a line to the function of its package, and a use to
-`tests/quorate/test_aliases.py`.
+see them.
 
 `import quorate` loads this module, so at its top it imports no package of Quorate, and nothing slow.
 """
