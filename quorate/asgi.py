@@ -73,13 +73,18 @@ def lifespan(
 
     @asynccontextmanager
     async def run(app: Any) -> AsyncIterator[State]:
-        async with create() as node, nullcontext() if metrics is None else metrics.publishing(node):
-            warn_if_alone(node)
-            if ready_s != 0:
-                await node.ready(timeout_s=ready_s)
-            with _in_state_of(app, node):
-                yield State(node=node)
-            await node.drain(drain_s)
+        node = create()
+        await node.open()  # not `async with`, whose drain would outlast `drain_s` after a forced exit
+        try:
+            async with nullcontext() if metrics is None else metrics.publishing(node):
+                warn_if_alone(node)
+                if ready_s != 0:
+                    await node.ready(timeout_s=ready_s)
+                with _in_state_of(app, node):
+                    yield State(node=node)
+                await node.drain(drain_s)
+        finally:
+            await node.close()
 
     setattr(run, MAKES_NODE, create)
     return run

@@ -23,8 +23,8 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
-    """Like `asyncio.run`, but SIGTERM stops the program as Ctrl-C does: `main` is cancelled, so `async with node` closes
-    the node.
+    """Like `asyncio.run`, but SIGTERM stops the program as Ctrl-C does: `main` is cancelled, so `async with node` drains
+    and closes the node.
 
     Afterwards, this raises `SystemExit(0)` (after Ctrl-C, `KeyboardInterrupt`). A second SIGTERM ends the process
     immediately. The program's own handler for SIGTERM is kept, and so is the default outside of the main thread.

@@ -47,8 +47,11 @@ CAST_ROUNDS = 8  # of casts that cause further casts, because that may never end
 LOOKED_AT_ONCE, NAMED_AT_ONCE = 100, 1000  # objects, in one turn of the loop
 
 
-async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
-    """See `Singletons.drain`. The member record says already that this node stops."""
+async def drain(host: Host, demand: Demand, deadline_s: float, *, is_patient: bool) -> DrainReport:
+    """See `Singletons.drain`. The member record says already that this node stops.
+
+    A voter that `is_patient` also waits for nodes that have not begun to stop.
+    """
     site, parking, here = host.site, host.keeper.parking, dict(host.shards)
     deadline = Deadline(site.now(), deadline_s, least_s=site.config.park_s, stop_s=_giving_up_s(site))
     host.moved.difference_update(here)  # they had moved away before, and have come back
@@ -65,10 +68,18 @@ async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
         if name not in host.moved or name in host.releases or shard.has_lost_state
     ]
     parked = [name for name in parking.names() if name not in here and host.keeper.only_here(name)]
-    await _stay_for_others(site, deadline)
+    await _stay_for_others(site, deadline, is_patient=is_patient)
     await _stay_for_callers(host, seen_at)
     names = [decode_name(name) async for some in slices(left + parked, NAMED_AT_ONCE) for name in some]
     return DrainReport(len(here) - len(left), tuple(names))
+
+
+def needs_drain(host: Host) -> bool:
+    """Whether objects run here, or a parked state would end with this node."""
+    keeper = host.keeper
+    return bool(host.shards) or (
+        keeper.parking.in_memory and any(map(keeper.only_here, keeper.parking.names()))
+    )
 
 
 class Drain:
@@ -329,7 +340,7 @@ async def _stay_for_callers(host: Host, until: float) -> None:
         await _until(host, all_stop, until - site.now())
 
 
-async def _stay_for_others(site: Site, deadline: Deadline) -> None:
+async def _stay_for_others(site: Site, deadline: Deadline, *, is_patient: bool) -> None:
     """Wait while other nodes may need this voter in order to save their states.
 
     The voter first waits until the store lists it as stopping. Then it also knows of all voters that began to stop before it. So
@@ -350,7 +361,7 @@ async def _stay_for_others(site: Site, deadline: Deadline) -> None:
     late = site.now() + LATE_S
 
     def awaited() -> set[str]:
-        needed, owners = _is_needed(site), _other_owners(site)
+        needed, owners = is_patient and _is_needed(site), _other_owners(site)
         if not needed or site.now() >= late:
             owners = {node for node in owners if site.is_stopping(node)}
         return owners | _guests(site) if needed else owners

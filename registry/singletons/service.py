@@ -3,6 +3,7 @@
 import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from heapq import nsmallest
@@ -22,7 +23,9 @@ from quorate.core import (
     Pid,
     ProcessNode,
     Ref,
+    timeout,
 )
+from quorate.core.runtime.timers import REPRIEVE_S
 from quorate.registry.description import description_of
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.grace import end_grace, outlasting
@@ -59,7 +62,7 @@ from quorate.registry.survey import Survey
 
 from .access import Access
 from .comparison import find_regression
-from .drain import drain, give_up
+from .drain import drain, give_up, needs_drain
 from .first_state import FirstState
 from .member_record import MemberRecord
 from .parts import Parts
@@ -533,11 +536,31 @@ class Singletons:
         Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
         voter waits for those nodes until the deadline.
         """
+        return await self._drain(deadline_s, is_patient=True)
+
+    async def _drain(self, deadline_s: float, *, is_patient: bool) -> DrainReport:
         end_grace(self._host.site.store)
         waited_s = await self._router.demand.sent(deadline_s / 4)
         self._record.drained = True
         self._record.changed()
-        return await drain(self._host, self._router.demand, deadline_s - waited_s)
+        return await drain(self._host, self._router.demand, deadline_s - waited_s, is_patient=is_patient)
+
+    async def drain_if_needed(self, deadline_s: float) -> None:
+        """`drain`, unless that was done, or there is nothing to hand over.
+
+        It does not wait for a lost store to take what is on disk. A voter waits only for nodes that are stopping, because the
+        same program may stop the others next.
+        """
+        if self._record.drained or not needs_drain(self._host):
+            return
+        site = self._host.site
+
+        def is_useful() -> bool:
+            return site.store.session.valid() or needs_drain(self._host)
+
+        with suppress(TimeoutError):
+            async with timeout(site.clock, REPRIEVE_S, is_useful):
+                await self._drain(deadline_s, is_patient=False)
 
     async def stop(self) -> None:
         """Give up what runs here, and stop taking part."""
