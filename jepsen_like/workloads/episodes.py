@@ -226,6 +226,7 @@ class Episodes:
     async def dropped(self) -> list[str]:
         """The class has no `reconcile`, so a word that the owner cannot save is never acknowledged, and is dropped."""
         absent, other = await self._begin()
+        await self._call(absent, Diary.read)  # so that its next call needs no store
         self._sim.isolate(absent)
         remembering = self._sim.start(absent, self._calling(absent, Diary.remember, THIRD))
         await self._call(other, Diary.save, SECOND)
@@ -235,11 +236,14 @@ class Episodes:
         return [FIRST, SECOND]
 
     async def unsaved(self) -> list[str]:
-        """The last save of an idle entity is lost, and its node is cut off for a moment."""
+        """The last save of an idle entity is lost, and its node is cut off for a moment. Meanwhile, a call needs its state."""
         source, _ = await self._begin()
         await self._sim.run_for(IDLE_S * 0.8)
         self._sim.isolate(source)
-        await self._lose_what_was_sent(source)
+        await self._sim.run_for(IDLE_S)
+        reading = self._sim.start(source, self._calling(source, Diary.read))
+        await self._lose_what_was_sent(source, after_s=BRIEF_S - IDLE_S)
+        await reading
         return [FIRST]
 
     async def refused(self) -> list[str]:
@@ -367,6 +371,9 @@ class Episodes:
         """The target of a move loses its session while `terminate` runs."""
         source, target = await self._begin()
         fence = self._fence(source)
+        await self._promise(
+            "the target knows it", lambda: self._fence(target) == fence
+        )  # or it refuses the move
 
         async def outlast(node: str) -> None:
             self._cues.terminate = None
@@ -484,8 +491,8 @@ class Episodes:
 
         return cue, cut
 
-    async def _lose_what_was_sent(self, source: str) -> None:
-        await self._sim.run_for(BRIEF_S)
+    async def _lose_what_was_sent(self, source: str, *, after_s: float = BRIEF_S) -> None:
+        await self._sim.run_for(after_s)
         for other in self._sim.names:
             if other != source:
                 self._sim.reset(source, other)

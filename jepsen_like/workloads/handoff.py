@@ -53,6 +53,7 @@ ADD_S, DELETE_S = 0.8, 2.0
 CALL_SHARE, SAVE_SHARE, FAIL_SHARE = 0.2, 0.2, 0.04  # of the additions
 MOVE_SHARE, DELETE_SHARE = 0.006, 0.004  # of the operations on tallies
 PUBLISH_RATE, ORPHAN_RATE = 1.0, 1.0  # times the rate of the run; most of these operations are skipped
+LOCAL_RATE = 2.5  # likewise
 RENEW_RATE = (
     0.1  # likewise; each renewal has a new singleton, so no earlier removal in doubt excuses its losses
 )
@@ -175,7 +176,7 @@ class HandoffWorkload(SingletonsWorkload):
                 PlannedOp(0.0, number % clients, "add", key, {"id": next(ids)})
                 for number, key in enumerate([*firsts, *deletable])
             ),
-            *planned(stream, nodes, time_s, 2.5 * rate, change),
+            *planned(stream, nodes, time_s, 2.0 * rate, change),
             *planned(stream, nodes, time_s, PUBLISH_RATE * rate, publication),
         ]
         deletions = planned(
@@ -186,9 +187,13 @@ class HandoffWorkload(SingletonsWorkload):
             for op in planned(stream, nodes, time_s, RENEW_RATE * rate, renewal)
             for f in RENEWAL
         ]
-        ops += [replace(op, client=op.client + clients) for op in others]
-        ops += [replace(op, client=op.client + 2 * clients) for op in deletions]
-        ops += [replace(op, client=op.client + 3 * clients) for op in renewals]
+        local = planned(
+            stream, nodes, time_s, LOCAL_RATE * rate, lambda _: ("add here", "", {"id": next(ids)})
+        )
+        for place, some in enumerate(
+            (others, deletions, renewals, local), 1
+        ):  # each sort has its own clients
+            ops += [replace(op, client=op.client + place * clients) for op in some]
         return tuple(sorted(ops, key=lambda op: op.at_s))
 
     # -- the nodes -----------------------------------------------------------------------------------------
@@ -258,6 +263,8 @@ class HandoffWorkload(SingletonsWorkload):
         here = context.node(node)
         if op.f == "delete orphan":
             return await self._delete_orphan(context, node, process, op)
+        if op.f == "add here":
+            op = replace(op, f="add", key=self._local_key(here))
         if op.f == "add" and op.key not in CLASSES and await context.ask(self._rests, op.key):
             raise Skipped
         if op.f == "publish" and not self._kind(here, op.key).shape.joins_group:
@@ -266,6 +273,18 @@ class HandoffWorkload(SingletonsWorkload):
         if op.f not in actions:
             return await super().act(context, node, process, op)
         return await context.operation(process, op.f, op.key, op.value, partial(actions[op.f], here, op))
+
+    def _local_key(self, node: Node) -> str:
+        """Return a tally of this node. Raises `Skipped`.
+
+        During a cut, most other calls wait in vain. These reach the owners on both sides, and so make states that have to be merged.
+        """
+        keys = [*CLASSES, *deletable_keys()]
+        for key in self.context.stream.sample(keys, len(keys)):
+            status = node.singletons.status_of(self.owned_as(node, key))
+            if status is not None and status.owner == node.name:
+                return key
+        raise Skipped
 
     async def _delete_orphan(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         """A singleton that does not rest afterwards gets a first state, to which its parked state must add nothing."""

@@ -250,7 +250,7 @@ def draw_tally(stream: Stream, kind: Kind, *, fills_checkpoint: bool = False) ->
     `FAILS` makes its change, and then raises or times out. Half of the classes do nothing beside their ordinary messages, because the
     library copies those less often.
     """
-    reconciles = fills_checkpoint or stream.chance(0.7)
+    reconciles = fills_checkpoint or stream.chance(0.75)
     is_busy = stream.chance(0.5)
     makes_checkpoints = stream.chance(0.5)
 

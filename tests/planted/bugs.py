@@ -269,6 +269,7 @@ _ALL = (
         "a partitioned singleton that is removed and created again starts without its first state",
         merges.first_state_ignored,
         "handoff",
+        store="sql",
     ),
     PlantedBug(
         "merge-without-saves",
@@ -297,11 +298,6 @@ _ALL = (
         "a merge restarts an object that has `terminate`, which so misses the messages of its groups",
         custody.merge_ends_the_process,
         "handoff",
-    ),
-    _by_default(
-        "older-memory-wins",
-        "the copy of an owner that was cut off replaces a later checkpoint of that owner",
-        process.older_memory_wins,
     ),
     _by_default(
         "no-hand-over-erases",

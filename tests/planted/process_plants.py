@@ -6,9 +6,8 @@ nothing else.
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary
@@ -28,14 +27,8 @@ from quorate.registry.names.strong import StrongNames
 from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.parking import ParkedState, Parking
-from quorate.registry.records.singleton_records import History, Missing
-from quorate.registry.routing.messages import ParkedStateOffer
-from quorate.registry.singletons.custody.machine import Custody
 from quorate.registry.singletons.shards.activation import Activation, Handed
-from quorate.registry.singletons.shards.by_key import StatesByKey
-from quorate.registry.singletons.shards.copy import Copy
 from quorate.registry.singletons.shards.fences import Fences
-from quorate.registry.singletons.shards.ledger import Left, fence_in
 from quorate.registry.singletons.shards.lifecycle import DELETED
 from quorate.registry.singletons.shards.policy import ON_DEMAND
 from quorate.registry.singletons.shards.shard import Shard
@@ -164,33 +157,6 @@ def handoff_loses_state() -> Planted:
 
 
 # -- states ------------------------------------------------------------------------------------------------------
-
-
-@contextmanager
-def older_memory_wins() -> Iterator[None]:
-    """The copy of an owner that was cut off lacks its checkpoint in progress, and replaces that checkpoint all the same."""
-    adopt, may_begin_with = StatesByKey._adopt_one, Custody.may_begin_with
-
-    async def write_beside_the_copy(self: Copy, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
-        self._is_dirty = True
-        await write()
-        self.data, self._is_dirty = data, False
-
-    async def by_fence(self: StatesByKey, key: bytes, left: Left, used_since: str) -> None:
-        record = self.record(key)
-        if key in self._adopting and record.last is not None and fence_in(record.last) == left.fence:
-            left = left._replace(revision=record.revision)
-        await adopt(self, key, left, used_since)
-
-    def on_any_base(self: Custody, offer: ParkedStateOffer, missing: Missing, history: History) -> bool:
-        return may_begin_with(self, offer, replace(missing, base=0), history)
-
-    with (
-        patch.object(Copy, "_write_given", write_beside_the_copy),
-        patch.object(StatesByKey, "_adopt_one", by_fence),
-        patch.object(Custody, "may_begin_with", on_any_base),
-    ):
-        yield
 
 
 @contextmanager

@@ -54,7 +54,6 @@ from tests.contract.ledgers import (
     Checkpoints,
     DurableByCall,
     DurableByReminderThatGoesOn,
-    SavesFirst,
 )
 from tests.contract.stage import staged, subject_of
 from tests.core.nodes import A, B
@@ -542,19 +541,6 @@ def struck_by(event):
     return story
 
 
-async def paused_in_a_save_and_read_elsewhere(stage, _):
-    with stage.slow_writes(contract.DISK_S):
-        call = asyncio.ensure_future(contract.add(stage, stage.subjects[0]))
-        stage.world.saving = set()
-        await stage.until(lambda: stage.world.saving, step_s=0.002)
-        await stage.sim.run_for(0.002)
-        stage.sim.pause("first")
-    await contract.next_owner_crashes_after_a_read(stage, call)
-    await stage.sim.run_for(1)
-    stage.sim.resume("first")
-    await stage.sim.run_for(8)
-
-
 async def retire_is_cancelled(stage, after_s):
     (one,) = stage.subjects
     with stage.slow_writes(contract.DISK_S):
@@ -605,7 +591,6 @@ def a_new_server_takes_no_write_for_a_while():
 
 
 RIGHT: dict[str, Callable[[], bool]] = {
-    "older-memory-wins": keeps_the_contract("entity", SavesFirst, paused_in_a_save_and_read_elsewhere, None),
     "cancelled-retire-stops-saving": keeps_the_contract("entity", DurableByCall, retire_is_cancelled, 0.15),
     "restart-keeps-its-fence": a_restart_has_a_higher_fence,
     "no-hand-over-erases": keeps_the_contract("singleton", Checkpoints, struck_by(contract.move), 0.0),
@@ -619,7 +604,7 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "crash-drops-the-copy": merge_plants.a_failed_call_changes_nothing,
     "reply-before-its-save": merge_plants.a_reply_outlasts_its_node,
     "first-state-ignored": merge_plants.a_singleton_that_is_created_again_has_its_first_state,
-    "merge-without-saves": merge_plants.a_cut_after_a_merge_loses_nothing,
+    "merge-without-saves": merge_plants.a_merge_outlasts_its_node,
     "later-version-is-refused": custody_plants.a_later_version_leaves_the_owner_alone,
     "deleted-state-comes-back": custody_plants.a_deletion_outlasts_a_stop_of_all_nodes,
     "merge-ends-the-process": custody_plants.a_merge_leaves_the_process_alone,

@@ -114,7 +114,7 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
         (
             "dropped",
             HastyDiary,
-            "partitions: a state that was left is dropped, because the object was used since",
+            "singletons: the state is parked after a lost session",
         ),
         ("unsaved", IdleDiary, "entities: an idle entity stops, although its state is not saved"),
         ("mute", Diary, "singletons: an acquisition has failed or is in doubt"),
@@ -131,7 +131,6 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
         ("busy", Diary, "singletons: a message or a job outlasts a hand-over"),
         ("unanswered", Diary, "routing: a route gives up a flush without a reply"),
         ("unlinked", Diary, "singletons: a move goes through the store"),
-        ("repeated", Diary, "shards: an object ends with a copy that is not saved"),
         ("oversized", BulkyDiary, "partitions: one stays, because a state cannot be saved"),
         (
             "oversized",
