@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 import quorate
-from quorate.jepsen_like import simulate
+from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage, staged, subjects_of
@@ -490,7 +490,44 @@ async def test_a_merge_runs_no_other_hook(stage):
     assert stage.seen(lambda key: notes(stage, key)) == stage.all_are([])
 
 
+class Runs(Merges):
+    async def run(self):
+        self.may_fail = asyncio.Event()
+        await self.may_fail.wait()
+        self.add("half")
+        raise ValueError
+
+
+@pytest.mark.parametrize("turns", [1, 2])
+def test_a_merge_saves_nothing_of_a_run_that_fails_meanwhile(turns):
+    async def let_run_fail(server):
+        server.may_fail.set()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+
+    async def main():
+        async with staged(subjects_of(Runs)[:1]) as stage:
+            await park_and_go_on(stage, let_run_fail)
+            await stage.pin(SECOND)
+            await heal(stage)
+            assert await stage.ask("read") == stage.all_are(MERGED)
+
+    simulate(main)
+
+
 # `copy_every_s`
+
+
+def test_a_reply_that_a_merge_has_held_does_not_wait_for_a_seldom_copy():
+    async def main():
+        async with staged([one := subjects_of(Seldom)[0]]) as stage:
+            await park_and_go_on(stage, lambda _: asyncio.sleep(10))
+            await stage.pin(SECOND)
+            added = stage.call(one, "add_in", 9, within=25)
+            stage.sim.heal()
+            assert await added == 2
+
+    simulate(main)
 
 
 @on_stage(Seldom)
@@ -518,33 +555,36 @@ async def test_a_failure_goes_back_to_a_seldom_copy_and_says_so(stage, caplog):
 # The lease
 
 
+@contextlib.asynccontextmanager
+async def in_a_grace(subjects, *first_calls):
+    """Three voters, each of which is cut off for 20 s after the first calls. Yields the simulation, and a function that calls all."""
+    async with Simulation(seed=1, nodes=3, start=False, grace_s=120) as sim:
+        for name in sim.names:
+            sim.configure(name, exports=[quorate.factory(one.cls, sim) for one in subjects])
+            sim.restart(name)
+
+        async def call(one, method, *args):
+            node, name = sim.node("n1"), quorate.Name(one.cls, one.key)
+            is_entity = one.kind == "entity"
+            ref = node.entity(one.cls, one.key) if is_entity else await node.singleton(name, timeout_s=60)
+            return await ref.within(60).call(getattr(one.cls, method), *args)
+
+        async def ask(*words):
+            await sim.up("n1")
+            return await asyncio.gather(*[sim.start("n1", call(one, *words)) for one in subjects])
+
+        for method in first_calls:
+            await ask(method)
+        for name in sim.names:
+            sim.isolate(name)
+        await sim.run_for(20)
+        yield sim, ask
+
+
 @pytest.mark.parametrize("resumes", [False, True], ids=["killed in it", "killed after it"])
 def test_in_a_grace_the_unsaved_changes_are_on_the_disk_and_count_once(resumes):
     async def main():
-        subjects = subjects_of(Merges, Seldom)
-        async with quorate.jepsen_like.Simulation(seed=1, nodes=3, start=False, grace_s=120) as sim:
-            for name in sim.names:
-                sim.configure(name, exports=[quorate.factory(one.cls, sim) for one in subjects])
-                sim.restart(name)
-
-            async def call(one, method):
-                node = await sim.up("n1")
-                name = quorate.Name(one.cls, one.key)
-                ref = (
-                    node.entity(one.cls, one.key)
-                    if one.kind == "entity"
-                    else await node.singleton(name, timeout_s=60)
-                )
-                return await ref.within(60).call(getattr(one.cls, method))
-
-            async def ask(method):
-                await sim.up("n1")
-                return await asyncio.gather(*[sim.start("n1", call(one, method)) for one in subjects])
-
-            await ask("add")
-            for name in sim.names:
-                sim.isolate(name)
-            await sim.run_for(20)
+        async with in_a_grace(subjects := subjects_of(Merges, Seldom), "add") as (sim, ask):
             if resumes:
                 sim.heal()
                 await ask("add_and_save")
@@ -555,6 +595,44 @@ def test_in_a_grace_the_unsaved_changes_are_on_the_disk_and_count_once(resumes):
                 sim.restart(name)
             await sim.run_for(60)
             assert await ask("read") == [{"n": 1 + resumes}] * len(subjects)
+
+    simulate(main)
+
+
+def test_a_large_copy_that_is_taken_in_a_grace_is_kept_after_it():
+    async def main():
+        async with in_a_grace(subjects_of(Seldom)[:1], "grow", "add") as (sim, ask):
+            sim.heal()
+            await sim.run_for(2 * Seldom.copy_every_s)
+            with pytest.raises(quorate.RemoteError):
+                await ask("fail", "bug")
+            assert await ask("add") == [2]
+
+    simulate(main)
+
+
+def test_a_move_that_is_called_off_restarts_an_object_that_has_terminate():
+    class Later(Releases):
+        state_version = 1
+
+        def take_over(self, state):
+            super().take_over(state)
+            self.notes.append(self.fence)
+
+    async def main():
+        async with staged([one := subjects_of(Later)[0]]) as stage:
+            await stage.tell("add")
+            one.cls = type(
+                "Earlier", (one.cls,), {"state_version": 0, "__module__": "shop", "__qualname__": one.key}
+            )
+            stage.export(nodes=[THIRD])
+            await stage.start(THIRD)
+            await stage.sim.start(CLIENT, stage.singletons.move(one.key, stage.sim.full(THIRD)))
+            await stage.until(lambda: "terminate" in notes(stage, one.key))
+            assert await stage.call(one, "add") == 2
+            first, released, second = notes(stage, one.key)[:3]
+            assert (released, stage.owner(one)) == ("terminate", FIRST)
+            assert second > first
 
     simulate(main)
 

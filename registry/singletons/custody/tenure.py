@@ -18,7 +18,7 @@ from quorate.core.scheduling.pause import Pause
 from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import Parked, Singleton
-from quorate.registry.records.keys import CHECKPOINTS
+from quorate.registry.records.keys import CHECKPOINTS, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, History, Missing, decode_checkpoint
 from quorate.registry.records.state_events import Drop, Step
@@ -201,6 +201,9 @@ class Tenure:
             return
         if has_merged:
             await self.lease.outlasting(self.mark_merge)
+        await self.lease.pass_barrier()
+        if not self.lease.valid():
+            raise ClaimLost(decode_name(self.lease.name), self.lease.fence)
         self.keep_interim(data)
         await self._keeper.parking.written()
 

@@ -109,9 +109,7 @@ class Copy:
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
         self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
-        self._is_unsent = (
-            self.data != saved
-        )  # the store lacks the first copy, which counts once the object is used
+        self._is_unsent = self.data != saved  # the first copy; it is saved once the object is used
         self._is_dirty = False  # the store has not confirmed the copy
         self._is_unsavable = False  # the copy is too large
         self._is_current = False  # the last `renew` has taken a copy
@@ -175,6 +173,10 @@ class Copy:
         uncopied, self._uncopied = self._uncopied, ()
         for waiting in uncopied:
             waiting.answer.fail(self._failure)
+
+    def _require_unspoilt(self) -> None:
+        if self.is_spoilt:
+            raise ClaimLost(self._one.term, self._one.fence)
 
     # Copies
 
@@ -287,6 +289,7 @@ class Copy:
         if self._failure is not None:
             waiting.answer.fail(self._failure)
         elif not self._is_current:
+            self._is_wanted = self._is_wanted or self._every_s is not None
             self._uncopied = self._uncopied or []
             self._uncopied.append(waiting)
         elif waiting.needs_save and self._write_soon() is not None:
@@ -363,8 +366,7 @@ class Copy:
         self._checkpoints += 1
         try:
             async with self._writing():
-                if self.is_spoilt:
-                    raise ClaimLost(self._one.term, self._one.fence)
+                self._require_unspoilt()
                 await self._write_given(data, write)
         finally:
             self._checkpoints -= 1
@@ -464,9 +466,10 @@ class Copy:
     async def merge(self, reconcile: Callable[[], Awaitable[None]], fence: int) -> None:
         """Save the copy, run `reconcile` for the parked state with this fence, and save the result with its mark.
 
-        Raises what `reconcile` raises, `ClaimLost`, and as `_take` does. The object has to exit then.
+        Raises what `reconcile` raises, `ClaimLost`, and as `_take` does. The caller has to `spoil` the copy then, and end the object.
         """
         await self._after_checkpoints()
+        self._require_unspoilt()
         self._take()
         self.is_merging, self._is_current = True, False
         try:
@@ -479,13 +482,9 @@ class Copy:
                 await reconcile()
             finally:
                 self.is_reconciling = False
+            self._require_unspoilt()
             if not self.is_over:
                 await self._save_merged(self._read_checked(), fence)
-            elif self.is_spoilt:
-                raise ClaimLost(self._one.term, self._one.fence)
-        except BaseException:
-            self.spoil()
-            raise
         finally:
             self.is_merging = False
 

@@ -18,6 +18,11 @@ from .lease import Lease
 SPENT_LIMIT = 64
 
 
+async def higher_fence(lease: Lease) -> int:
+    """A revision above all fences so far, and below that of the next owner. Raises as `Lease.txn` does."""
+    return (await lease.txn([], [Put(NEW_FENCES + lease.name, b"", lease.session)])).revision
+
+
 class Fences:
     """`raised` is called after each write."""
 
@@ -57,10 +62,10 @@ class Fences:
         lease = self._lease
 
         async def write() -> None:
-            result = await lease.txn([], [Put(NEW_FENCES + lease.name, b"", lease.session)])
-            self._written = max(self._written, result.revision)
+            revision = await higher_fence(lease)
+            self._written = max(self._written, revision)
             # If the ownership was renewed before this reply, keys may have run under that later fence.
-            self._spent = {key: fence for key, fence in self._spent.items() if fence > result.revision}
+            self._spent = {key: fence for key, fence in self._spent.items() if fence > revision}
 
         written = await lease.persist(write)
         self._writing = False

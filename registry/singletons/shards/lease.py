@@ -56,7 +56,7 @@ class Lease:
         self.session = session
         self.valid = site.gate(session)
         self.hurried = False
-        self.barrier: asyncio.Task[None] | None = None  # no transaction begins before its end
+        self.barrier: asyncio.Task[None] | None = None  # no save begins before its end
 
     def renew(self, fence: int) -> None:
         self.fence = fence
@@ -110,10 +110,14 @@ class Lease:
         """For how many more seconds no other node can be the owner."""
         return self.site.store.session.lasts_s(self.session)
 
-    async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op] = ()) -> TxnResult:
-        """Run a transaction as the owner. Raises `ClaimLost` (nothing happened), `StoreError` and `TooLarge`."""
+    async def pass_barrier(self) -> None:
         while self.barrier is not None and not self.barrier.done():
             await asyncio.wait([self.barrier])
+
+    async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op] = ()) -> TxnResult:
+        """Run a transaction as the owner. Raises `ClaimLost` (nothing happened), `StoreError` and `TooLarge`."""
+        if self.barrier is not None:
+            await self.pass_barrier()
         owner, fence = OWNERS + self.name, self.fence
         try:
             result = await self.site.groups.txn(
