@@ -16,9 +16,6 @@ class Bank(quorate.Singleton[Books]):
         quorate.sometimes(state is not None, "the bank continues from a checkpoint")
         self.books = state or Books()
 
-    def hand_over(self) -> Books:
-        return self.books
-
     async def deposit(self, payment: int, amount: int) -> int:
         if payment in self.books.payments:
             quorate.reachable("a payment arrives twice")

@@ -26,7 +26,8 @@ def test_the_unit_test_of_the_bank_passes_and_a_crash_would_find_the_bug(tmp_pat
     found = programs(PAGE)
     (tmp_path / "bank.py").write_text(found["bank.py"])
     (tmp_path / "test_unit.py").write_text(found["test_unit.py"])
-    (tmp_path / "test_crash.py").write_text(found["test_unit.py"].replace("restart()", "restart(crash=True)"))
+    with_crash = found["test_unit.py"].replace("advance(days=1)", "restart(crash=True)")
+    (tmp_path / "test_crash.py").write_text(with_crash)
     _, output = run("python -m pytest -q test_unit.py test_crash.py", tmp_path)
     assert "1 failed, 1 passed" in output and "FAILED test_crash.py" in output, output
     assert "assert 20 == 10" in output
