@@ -97,6 +97,8 @@ class Kernel:
             Ungated, None
         ] = {}  # such as processes that have started a thread or a command
         self.may_pause = False  # a gate may answer with a `Pause`
+        self.paused_s: Callable[[Pid, float], float] | None = None
+        """For how long a process has been kept waiting at its gate since a time. See `TimeLimit`."""
         self.tracer: Tracer | None = None
         self.listener: Listener | None = None
         self.owner: object = None  # the node, which sets this

@@ -30,8 +30,9 @@ from quorate.core.errors import (
     SaveInterrupted,
     TooLarge,
 )
+from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.time_limit import TimeLimit
 from quorate.core.runtime.backoff import backoff_s
-from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import sleep
 
 T = TypeVar("T")
@@ -97,7 +98,7 @@ STORED = Rule(first_delay_s=0.1, max_delay_s=30.0)
 
 
 async def repeat(
-    clock: Clock, rule: Rule, timeout_s: float | None, attempt: Callable[[float | None, bool], Awaitable[T]]
+    kernel: Kernel, rule: Rule, timeout_s: float | None, attempt: Callable[[float | None, bool], Awaitable[T]]
 ) -> T:
     """Make attempts until one succeeds, the rule allows no more, or the time is over.
 
@@ -105,7 +106,7 @@ async def repeat(
     happened, but an earlier outcome is unknown, the earlier error is raised, with the last one as its cause. A timeout
     stays a `CallTimeout` then, with an unknown outcome.
     """
-    until = math.inf if timeout_s is None else clock.monotonic() + timeout_s
+    clock, limit = kernel.clock, TimeLimit(kernel, timeout_s)
     left_s, failures, again = timeout_s, 0, False
     doubt: QuorateError | None = None
     while True:
@@ -115,9 +116,9 @@ async def repeat(
             name_whole_timeout(error, left_s, timeout_s)
             failures += rule.counts(error)
             again = rule.allows(error, failures)
-            if again and (delay_s := min(rule.delay_s(failures), until - clock.monotonic())) > 0:
+            if again and (delay_s := min(rule.delay_s(failures), limit.ends_at() - clock.monotonic())) > 0:
                 await sleep(clock, delay_s)
-            left_s = None if timeout_s is None else until - clock.monotonic()
+            left_s = limit.left_s()
             refused = is_refusal(error) or (again and error.outcome == "no")
             if not again or (left_s is not None and left_s <= 0):
                 if refused and doubt is not None:

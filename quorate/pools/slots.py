@@ -22,6 +22,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.processes.time_limit import TimeLimit
 from quorate.core.runtime.backoff import backoff_s
 from quorate.core.scheduling.output_gate import ungated
 from quorate.registry import DoesNotStart, Name, Singletons
@@ -141,8 +142,9 @@ class Slots:
             self._asking -= 1
 
     async def _wait(self, since: float) -> Slot:
-        pool, until = self._pool, since + self._pool.wait_s
-        while until > self._clock.monotonic():
+        pool = self._pool
+        limit = TimeLimit(self._node.kernel, pool.wait_s, since)
+        while (until := limit.ends_at()) > self._clock.monotonic():
             if self._finding.locked() or not self._answers:
                 with suppress(TimeoutError):
                     async with timeout(self._clock, until - self._clock.monotonic()), self._finding:

@@ -276,7 +276,7 @@ class Groups:
         pids = [row.pid for row in self._rows(self._key(group))]
         return await call_all(
             Results[Pid, Any](),
-            self._kernel.clock,
+            self._kernel,
             pids,
             lambda pid: self._kernel.ask(pid, name, args, {}, None),
             timeout_s,
@@ -319,7 +319,7 @@ class Groups:
         sizes = {rows.node: len(rows.groups[key]) for rows in self._replicator.visible if key in rows.groups}
         answers = await call_all(
             NodeResults[Any](),
-            self._kernel.clock,
+            self._kernel,
             list(sizes),
             lambda node: self._kernel.ask(node_itself(node), LOAD, (key,), {}, None),
             timeout_s,

@@ -45,6 +45,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.processes.overload import Passage
+from quorate.core.processes.time_limit import TimeLimit
 from quorate.core.scheduling.call_context import current_call_chain
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.scheduling.tracing import CALL, CAST
@@ -265,7 +266,7 @@ class NameRouter:
     ) -> Awaitable[Any]:
         lost: list[Pid] = []
         return repeat(
-            self._clock,
+            self.kernel,
             IDEMPOTENT,
             timeout_s,
             lambda left_s, _: self.call(address, request, left_s, kind, lost),
@@ -280,16 +281,17 @@ class NameRouter:
         lost: list[Pid] | None = None,
     ) -> Any:
         """Look for the owner until one takes the call. `lost` collects the owners that the attempts of one call have lost."""
-        left_s, began, tried = timeout_s, self._clock.monotonic(), lost[-1] if lost else None
+        limit = TimeLimit(self.kernel, timeout_s)
+        left_s, tried = timeout_s, lost[-1] if lost else None
         owner = None if lost or address in self._held else self.scopes[address[0]].peek_owner(address[1])
         refusal: QuorateError | None = None
         while True:
             if owner is None:
                 found = None
                 with suppress(TimeoutError, StoreError):
-                    async with timeout(self._clock, _left(timeout_s, self._clock.monotonic() - began)):
+                    async with limit.timeout():
                         found = await self._next_owner(address, tried, kind)
-                left_s = _left(timeout_s, self._clock.monotonic() - began)
+                left_s = limit.left_s()
                 if found is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
                 if isinstance(found, Ref):
@@ -547,10 +549,6 @@ _REPORTED: dict[str, type[QuorateError]] = {  # by another node; after any other
     "EncodeError": EncodeError,
     "TooLarge": TooLarge,
 }
-
-
-def _left(limit_s: float | None, used_s: float) -> float | None:
-    return None if limit_s is None else max(0.0, limit_s - used_s)
 
 
 def _shown(address: Address) -> str:

@@ -33,7 +33,9 @@ from quorate.consensus import (
     absent,
     present,
 )
-from quorate.core import BackgroundTasks, Kernel, Pid, sleep
+from quorate.core import BackgroundTasks, Kernel, Pid, Timer, sleep
+from quorate.core.processes.time_limit import TimeLimit
+from quorate.core.runtime.timers import REPRIEVE_S
 from quorate.registry.errors import ClaimLost, NameTaken
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.local import local_cell
@@ -112,24 +114,29 @@ class Standbys:
         """Wait for a name. After `wait_s`, leave the queue, and make a last attempt."""
         kernel, pid, ticket, expired = self._kernel, asked.pid, b"", wait_s == 0
         queues = names.watchers is self._watchers  # an available name has no store to queue in
-        until = inf if wait_s is None else kernel.clock.monotonic() + wait_s
+        limit = TimeLimit(kernel, wait_s)
+        timer: Timer
 
         def expire() -> None:
-            nonlocal expired
-            expired = True
-            changed.set()
+            nonlocal expired, timer
+            if limit.is_extended():
+                timer = kernel.clock.call_later(REPRIEVE_S, expire)
+            else:
+                expired = True
+                changed.set()
 
         def limit_s() -> float | None:
             """For one operation of the store. Whole seconds, so that waiters can share a transaction."""
-            if timeout_s is not None or until == inf:
+            if timeout_s is not None or (left_s := limit.left_s()) is None:
                 return timeout_s
-            return min(max(ceil(until - kernel.clock.monotonic()), LAST_ATTEMPT_S), ATTEMPT_S)
+            return min(max(ceil(left_s), LAST_ATTEMPT_S), ATTEMPT_S)
 
         with names.watchers.expect(_standby_of(key, pid) if queues else key) as changed, ExitStack() as stack:
             stack.callback(lambda: self._withdraw(ticket))
             stack.callback(kernel.unwatch, kernel.watch(pid, lambda _: changed.set()))
             if wait_s and wait_s < inf:
-                stack.callback(kernel.clock.call_later(wait_s, expire).cancel)
+                timer = kernel.clock.call_later(wait_s, expire)
+                stack.callback(lambda: timer.cancel())
             while not names.watchers.closed:
                 changed.clear()
                 local_cell(kernel, pid)

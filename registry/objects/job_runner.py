@@ -11,8 +11,9 @@ from datetime import datetime
 from math import inf
 from typing import NamedTuple, Protocol
 
-from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, timeout
+from quorate.core import CallerError, Exit, Kernel, Pid, QuorateError, current_log, timeout
 from quorate.core.goals import reachable
+from quorate.core.processes.time_limit import TimeLimit
 from quorate.core.runtime.signatures import signature
 from quorate.core.runtime.timers import call_routinely
 from quorate.core.servers.offshoots import PART, Offshoots, end_part
@@ -80,13 +81,14 @@ class JobRunner:
     """`pid` is the process in which `run` is called."""
 
     def __init__(
-        self, job: Job, schedule: Schedule, records: Records, work: Work, clock: Clock, pid: Pid
+        self, job: Job, schedule: Schedule, records: Records, work: Work, kernel: Kernel, pid: Pid
     ) -> None:
         self._job = job
         self._schedule = schedule
         self._records = records
         self._work = work
-        self._clock = clock
+        self._kernel = kernel
+        self._clock = clock = kernel.clock
         self._log = current_log(LOGGER, job.label)
         report_s = PARTITIONED_REPORT_S if job.partitioned else REPORT_S
         self._machine = JobMachine(schedule, str(pid), pid.node, clock.wall(), report_s)
@@ -210,10 +212,15 @@ class JobRunner:
             journal.view.changes(None)  # raises for a change outside a transaction
 
     async def _ends(
-        self, task: "asyncio.Task[None]", within_s: float, reprieve: Callable[[], bool] | None = None
+        self, task: "asyncio.Task[None]", within_s: float, is_debugged: Callable[[], bool] | None = None
     ) -> bool:
+        limit = TimeLimit(self._kernel, within_s)
+
+        def has_time() -> bool:
+            return limit.is_extended() or (is_debugged is not None and is_debugged())
+
         with suppress(TimeoutError):
-            async with timeout(self._clock, None if within_s == inf else within_s, reprieve):
+            async with timeout(self._clock, limit.left_s(), has_time):
                 await asyncio.wait([task])
         return task.done()
 

@@ -105,7 +105,7 @@ class OnceRef(Ref[S_co]):
             return kind, body
 
         try:
-            kind, body = await repeat(kernel.clock, KEYED, limit_s, attempt)
+            kind, body = await repeat(kernel, KEYED, limit_s, attempt)
         except CallTimeout as error:
             if error.outcome == "no":
                 raise

@@ -17,8 +17,8 @@ from quorate.core.errors import (
     RemoteError,
     ResultLost,
 )
-from quorate.core.runtime.ports import Clock
-from quorate.core.runtime.timers import timeout
+from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.time_limit import TimeLimit
 
 K = TypeVar("K")
 R = TypeVar("R")
@@ -49,7 +49,7 @@ class NodeResults(Results[str, R]):
 
 async def call_all(
     results: Some,
-    clock: Clock,
+    kernel: Kernel,
     targets: Sequence[K],
     call: Callable[[K], Coroutine[Any, Any, Any]],
     timeout_s: float | None,
@@ -72,7 +72,7 @@ async def call_all(
     calls: list[asyncio.Task[None]] = []
     try:
         with suppress(TimeoutError):
-            async with timeout(clock, timeout_s):
+            async with TimeLimit(kernel, timeout_s).timeout():
                 for target in targets:
                     calls.append(asyncio.create_task(record(target)))
                     if len(calls) % at_once == 0:

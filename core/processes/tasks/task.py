@@ -31,7 +31,7 @@ from quorate.core.errors import CalleeExited, RemoteError
 from quorate.core.processes.body_cell import BodyCell
 from quorate.core.processes.calls import Caller, PendingCall, Request
 from quorate.core.processes.status import ALIVE
-from quorate.core.runtime.timers import timeout
+from quorate.core.processes.time_limit import TimeLimit
 from quorate.core.scheduling.task_driver import Steps, awaiting
 from quorate.core.values.pid import NOCONNECTION, SHUTDOWN, NodeLost, Pid
 from quorate.core.values.text import exception_parts, safe_repr
@@ -64,7 +64,7 @@ class Task(Generic[R_co]):
         `finally` blocks have run.
         """
         try:
-            async with timeout(self._kernel.clock, timeout_s):
+            async with TimeLimit(self._kernel, timeout_s).timeout():
                 await asyncio.wait([self._outcome.future])
         except TimeoutError:
             await self.shutdown()
@@ -77,7 +77,7 @@ class Task(Generic[R_co]):
     async def wait(self, timeout_s: float | None = None) -> bool:
         """Wait for at most `timeout_s` seconds until the task is done. Returns whether it is, and never stops it."""
         try:
-            async with timeout(self._kernel.clock, timeout_s):
+            async with TimeLimit(self._kernel, timeout_s).timeout():
                 await asyncio.wait([self._outcome.future])
         except TimeoutError:
             return False

@@ -169,7 +169,7 @@ class Tasks:
         self._kernel.exports.name_of(fn)
         names = list(dict.fromkeys(map(_checked_name, nodes)))
         return await call_all(
-            NodeResults[R](), self._kernel.clock, names, lambda node: self.on(node)._call(fn, args), timeout_s
+            NodeResults[R](), self._kernel, names, lambda node: self.on(node)._call(fn, args), timeout_s
         )
 
     async def _call(self, fn: Callable[..., Awaitable[R]], args: tuple[Any, ...]) -> R:
