@@ -185,7 +185,7 @@ class Copy:
         return self._lease.site.encode_state(marked(server, server.hand_over()), "the result of hand_over")
 
     def _read_checked(self) -> bytes:
-        """An object that has begun with too large a state may keep it, but may change it only to a smaller one."""
+        """An object that has got too large a state by its start or by a merge may keep it, but may change it only to one that fits."""
         data = self._read()
         if len(data) > CHECKPOINT_BYTES and self._every_s is None and data != self.data:
             raise self._too_large(data)
@@ -484,11 +484,12 @@ class Copy:
                 self.is_reconciling = False
             self._require_unspoilt()
             if not self.is_over:
-                await self._save_merged(self._read_checked(), fence)
+                await self._save_merged(self._read(), fence)
         finally:
             self.is_merging = False
 
     async def _save_merged(self, data: bytes, fence: int) -> None:
+        """Both sides have acknowledged their changes, so the result is kept whatever its size."""
         if len(data) > CHECKPOINT_BYTES or self._is_unsavable:
             reachable("shards: a merged state is too large for the store")
             await self._persist(self._one.mark_merge)
