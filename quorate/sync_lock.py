@@ -11,9 +11,9 @@ from quorate.core import Pid
 from quorate.core.runtime.commands import KILLED_S
 from quorate.registry import Claim, ClaimLost
 from quorate.registry.names.block_work import LOOK_S
-from quorate.registry.names.lock import Lock, lost_in_block, pop_block
+from quorate.registry.names.lock import Lock, pop_block
 from quorate.registry.names.nesting import SYNC_BLOCKS, SyncBlock, unless_nested
-from quorate.registry.names.sentry import Sentry
+from quorate.registry.names.sentry import Sentry, lost_in_block
 
 from .loop_thread import LoopThread
 from .node import Node
@@ -75,9 +75,22 @@ class SyncClaim:
     async def _outlive_block(self) -> None:
         """The block's task may wait for the lock again. Its loop may close before its work has ended, so set a deadline."""
         kernel = self._lock._kernel
-        self._lock._holders.discard((self._lock._key, self._holder))
+        if self._claim is not None:
+            self._lock._forget(self._holder, self._claim)
         self._holder = None
         kernel.clock.call_later(kernel.config.exit_deadline_s + KILLED_S, self._drop)
+
+    def _gives_way(self) -> bool:
+        """If the claim has ended, free its name for code for which the block waits."""
+        if self.valid():
+            return False
+        if (claim := self._claim) is not None:
+            if self._thread.is_current():
+                self._lock._give_way(claim)
+            else:
+                with suppress(RuntimeError):  # the node has stopped
+                    self._lock._kernel.loop.call_soon_threadsafe(self._lock._give_way, claim)
+        return True
 
     def _drop(self) -> None:
         """Release the lock without waiting, also if it is being acquired at this moment."""
@@ -115,6 +128,7 @@ class SyncLock:
         block = SyncBlock(node.kernel, lock._key)
         # A second block on the same event loop would keep the first one from ending.
         claim = SyncClaim(node, thread, lock, block if block.task is None else block.thread)
+        block.gives_way = claim._gives_way
         try:
             thread.run(
                 unless_nested(node.kernel, lock._key, lock.name, claim._acquire(lambda: None), blocking=True)

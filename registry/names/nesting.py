@@ -2,12 +2,15 @@
 
 A block is known by its context, because a pool lends the thread of an open block to other requests. But background work inherits
 that context too, and may wait for its turn. So a caller is refused only if the holder's wait can be seen, and shows no timeout. Otherwise a warning follows.
+
+A block whose claim has ended holds nothing. A synchronous one gives way, so the caller can take the lock. An asynchronous one is being
+cancelled, and its name stays until its work has ended. So its caller gets `ClaimLost`.
 """
 
 import asyncio
 import logging
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -39,6 +42,7 @@ class SyncBlock:
 
     kernel: Kernel
     key: bytes
+    gives_way: Callable[[], bool] = lambda: False  # frees the name if the claim has ended
     thread: threading.Thread = field(default_factory=threading.current_thread)
     task: "asyncio.Task[Any] | None" = field(default_factory=_current_task)
     ended: bool = False
@@ -62,7 +66,8 @@ def unless_nested(
 ) -> Coroutine[Any, Any, T]:
     """Wrap the wait for a lock. Call this in the code that wants it. `blocking`: that code blocks its thread meanwhile."""
     call = current_thread_call()
-    for block in (*WATCHERS.get(), *SYNC_BLOCKS.get(), *(call.watchers if call else ())):
+    # The innermost block comes first, because those around it may have lost the lock that it holds.
+    for block in (*WATCHERS.get(), *reversed(SYNC_BLOCKS.get()), *(call.watchers if call else ())):
         if (
             isinstance(block, Sentry | SyncBlock)
             and not block.ended
@@ -99,24 +104,33 @@ class _NestedWait:
         future = None if self._call is None else self._call.future
         return future is not None and holder.task in tasks_awaiting(future, endless=True)
 
+    def _refusal(self) -> Exception | None:
+        """For a caller for which the holder waits. None if the holder has given way."""
+        if isinstance(self._holder, Sentry):
+            return self._holder.loss() or held_already(self._name)
+        return None if self._holder.gives_way() else held_already(self._name)
+
     async def run(self, acquiring: Coroutine[Any, Any, T]) -> T:
+        refusal: Exception | None = None
         if self._blocking and (self._on_its_loop or self._in_its_thread):
+            if (refusal := self._refusal()) is None:
+                return await acquiring
             acquiring.close()
-            raise held_already(self._name)
+            raise refusal
         task = asyncio.current_task()
         assert task is not None
         call_later = timers_of(self._holder.kernel, task.get_loop())
         earlier = task.cancelling()
-        refused = False
         timer: Timer
 
         def probe(number: int) -> None:
-            nonlocal timer, refused
+            nonlocal timer, refusal
             if self._holder.ended:
                 return
             with suppress(ValueError):  # another thread is just setting up the holder's wait
                 if self._is_awaited():
-                    refused = task.cancel()
+                    if (refusal := self._refusal()) is not None:
+                        task.cancel()
                     return
             if number == WARNING_PROBE:
                 log.warning(
@@ -131,8 +145,8 @@ class _NestedWait:
         try:
             return await acquiring
         except asyncio.CancelledError:
-            if not refused or task.uncancel() > earlier:
+            if refusal is None or task.uncancel() > earlier:
                 raise
-            raise held_already(self._name) from None
+            raise refusal from None
         finally:
             timer.cancel()

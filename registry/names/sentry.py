@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, cast
 
-from quorate.core import Kernel
+from quorate.core import Kernel, Pid
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.pause import Pause
@@ -30,6 +30,10 @@ from .claim import Claim
 log = logging.getLogger("quorate.registry")
 
 _INTERRUPTIONS = (asyncio.CancelledError, TimeoutError, KeyboardInterrupt)
+
+
+def lost_in_block(name: object, fence: int, owner: Pid | None = None) -> ClaimLost:
+    return ClaimLost(name, fence, owner).with_outcome("unknown")  # any part of the work may be done
 
 
 def _reasons(error: BaseException | None, earlier: BaseException | None) -> Iterator[BaseException]:
@@ -95,6 +99,11 @@ class Sentry:
     def claim(self) -> Claim | None:
         """That of the block, unless it has ended in order. What it has left running then no longer acts as the holder."""
         return None if self.ended and not self._cancellations else self._claim
+
+    def loss(self) -> ClaimLost | None:
+        """The error for which the block is being cancelled, if it is. Any thread may ask."""
+        claim = self._claim
+        return lost_in_block(claim.name, claim.fence, claim.successor) if self._cancellations else None
 
     @staticmethod
     def _around() -> "tuple[Sentry, ...]":
