@@ -165,6 +165,13 @@ class Connector:
         self.pooled = url.pooled  # then a connection keeps nothing from one transaction to the next
         self._first = 0  # the host to try first
         self._tls: ssl.SSLContext | None = None
+        self._logged: set[str | None] = set()  # the sources of the server's warnings
+
+    def log_once(self, source: str | None, warning: str) -> None:
+        """The server may add a warning to every write, each time with other numbers. `source` is its function that warns."""
+        if source not in self._logged:
+            self._logged.add(source)
+            log.warning("the database %s has given a warning: %s", self.url.where, warning)
 
     async def connect(
         self, accepted: Callable[[], None] = lambda: None, loop: LoginLoop | None = None

@@ -25,6 +25,7 @@ NEXT_LOGIN_S = 2.0  # after a login that was refused while others are connected,
 SILENT_S = (
     0.35  # without a reply, after which the network may be dead, and a login can still save the session
 )
+REPLICATION = "syncrep.c"  # the server's source file that warns of a commit which a standby may lack
 # A server does not notice that the client of a waiting statement has left. The routines of the log set their own limit.
 LOCK_TIMEOUT = "lock_timeout = '100ms'"
 # A pooler keeps no settings, and a statement locks its tables before it could change any.
@@ -36,11 +37,12 @@ BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL {LOCK_TIMEOUT}; SET LO
 class Connection:
     """A connection of asyncpg. Its statements begin with its `tag`, by which `pg_stat_activity` shows them, also behind a pooler."""
 
-    def __init__(self, driver: Any, *, pooled: bool) -> None:
+    def __init__(self, driver: Any, connector: Connector) -> None:
         self.driver = driver
-        self.pooled = pooled
+        self.pooled = connector.pooled
+        self._connector = connector
         self.tag = f"/* {secrets.token_hex(8)} */"
-        self.warnings: list[str] = []
+        self.warnings: list[str] = []  # that a commit may not be replicated
         self.asked_at = inf  # of the statement in progress
         self._described: dict[str, Any] = {}
         driver.on_message = self._on_message
@@ -97,9 +99,13 @@ class Connection:
         return result
 
     def _on_message(self, driver: object, message: Any) -> None:
-        # A warning that a user's trigger raises says nothing about the commit.
-        if message.severity_en == "WARNING" and message.server_source_function != "exec_stmt_raise":
+        """The text of a warning depends on the server's language, but its source does not."""
+        if message.severity_en != "WARNING":
+            return
+        if message.server_source_filename == REPLICATION:
             self.warnings.append(message.message)
+        elif message.server_source_function != "exec_stmt_raise":  # a user's trigger, which may quote a state
+            self._connector.log_once(message.server_source_function, message.message)
 
 
 Action = Callable[[Connection], Awaitable[T]]

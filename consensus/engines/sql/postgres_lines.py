@@ -152,7 +152,7 @@ class Lines:
         """Raises the errors of asyncpg."""
         with login_loop() as loop:
             driver = await self.connector.connect(line.seat.extend, loop)
-            connection = Connection(driver, pooled=self.connector.pooled)
+            connection = Connection(driver, self.connector)
             try:
                 if not connection.pooled:
                     await connection.execute(SETTINGS)

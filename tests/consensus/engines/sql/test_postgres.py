@@ -28,6 +28,7 @@ from quorate.consensus.engines.sql.port import (
 )
 from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_connector import Connector
+from quorate.consensus.engines.sql.postgres_lines import Lines
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.consensus.store import SessionInfo
 from quorate.registry.state.stores.address import state_store
@@ -442,7 +443,9 @@ def test_a_silent_host_is_not_tried_first_again(place):
     place.run(main)
 
 
-def test_a_hurried_write_does_not_overtake_its_warning(place, either):
+def test_a_hurried_write_does_not_overtake_its_warning(place, either, monkeypatch):
+    monkeypatch.setattr("quorate.consensus.engines.sql.postgres_line.REPLICATION", "lock.c")
+
     async def main():
         log, _ = await place.opened(either)
         script = "DO $$ BEGIN SET LOCAL client_min_messages = warning; PERFORM pg_advisory_unlock(1); END $$"
@@ -475,6 +478,20 @@ def test_a_write_that_a_synchronous_standby_lacks_is_never_confirmed(place):
         assert append.cancelled()
 
     place.run(main)
+
+
+def test_another_warning_puts_no_write_in_doubt_and_is_logged_once(place, caplog):
+    """The server warns of the nested BEGIN. Near a wraparound of transaction ids, it warns in every write."""
+    script = "SET client_min_messages = warning; BEGIN; BEGIN; COMMIT"
+
+    async def main():
+        lines = Lines(read_url(place.server))
+        place.stack.push_async_callback(lines.close)
+        for _ in range(2):
+            await lines.main.run(lambda connection: connection.execute(script), writes=True)
+
+    place.run(main)
+    assert caplog.text.count("there is already a transaction in progress") == 1
 
 
 def test_a_statement_timeout_does_not_end_the_wait_for_a_synchronous_standby(place):
