@@ -2,7 +2,7 @@
 
 from importlib import import_module
 from inspect import getattr_static
-from types import ModuleType
+from types import LazyImportType, ModuleType
 from typing import Any
 
 from quorate.core import ConfigError, Exports, Factory
@@ -33,8 +33,13 @@ def exports_of_applications(paths: object) -> list[object]:
 
 
 def _exports_of(module: ModuleType) -> list[object]:
-    listed = vars(module).get("exports")
-    return [*(listed if isinstance(listed, list | tuple) else ()), *filter(_is_export, vars(module).values())]
+    """A lazy import is carried out, because nothing else shows whether it is an export."""
+    things = {
+        name: getattr(module, name) if type(thing) is LazyImportType else thing
+        for name, thing in vars(module).copy().items()
+    }
+    listed = things.get("exports")
+    return [*(listed if isinstance(listed, list | tuple) else ()), *filter(_is_export, things.values())]
 
 
 def _is_export(thing: Any) -> bool:
