@@ -35,7 +35,7 @@ STEP_S, EXTRA_S = 0.02, 30.0  # see `Allowance`
 RECENT_S = 4.0  # a loop is overloaded if several long turns have taken half of this time
 ROUNDS = 300  # of one hurry, because a test's clock may stand still
 
-_CURRENT: ContextVar["Hurry | None"] = ContextVar("hurry", default=None)
+_CURRENT: ContextVar["Hurry | None"] = ContextVar("quorate_hurry", default=None)
 current_hurry = _CURRENT.get
 """The `Hurry` whose task or callback is running, or None."""
 
