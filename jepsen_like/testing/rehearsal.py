@@ -299,7 +299,7 @@ class _FailedHandOvers(logging.Handler):
         self._seen = seen
 
     def emit(self, record: logging.LogRecord) -> None:
-        error = record.exc_info[1] if record.exc_info and hasattr(record, "quorate_loss") else None
+        error = record.exc_info[1] if record.exc_info else None
         if error is None or not _is_own(error):
             return
         for one in record.args or ():

@@ -26,6 +26,7 @@ from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, Parked, Singleton, SingletonConflict, SingletonError, Versioned, every
 from quorate.registry.objects.job_machine import ATTEMPTS, SET_BACK_S
+from quorate.registry.objects.singleton import HANDED_OVER
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .base import PlannedOp, probe
@@ -123,8 +124,8 @@ class NextVersion(Ledger):
     def hand_over(self) -> Any:
         return {"next": super().hand_over()}
 
-    async def checkpoint(self, state: Any) -> None:
-        wrapped: Any = {"next": state}
+    async def checkpoint(self, state: Any = HANDED_OVER) -> None:
+        wrapped: Any = state if state is HANDED_OVER else {"next": state}
         await super().checkpoint(wrapped)
 
 

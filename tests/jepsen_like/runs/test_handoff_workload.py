@@ -4,6 +4,7 @@ from typing import get_args
 
 import pytest
 
+from quorate.jepsen_like import Fault
 from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import HandoffWorkload, PlannedOp, RunContext
@@ -57,9 +58,9 @@ def test_the_saved_operations_of_a_run_with_fixed_classes_are_carried_out():
 @pytest.mark.long
 @pytest.mark.parametrize("store", ["raft", "sql"])
 def test_a_run_merges_states_and_its_seed_repeats_it(store):
-    spec = RunSpec(
-        "handoff", nodes=3, seed=1, store=store, faults="partition-one" + ",database-cut" * (store == "sql")
-    )
+    cuts = ["partition-one", *["database-cut"] * (store == "sql")]
+    plan = tuple(Fault(2.0, kind, 8.0, ("n1",)) for kind in cuts)
+    spec = RunSpec("handoff", nodes=3, seed=1, store=store, time_s=11.0, plan=plan)
     record = run(spec)
     assert record.outcome == "valid", [str(verdict) for verdict in record.verdicts if not verdict]
     assert any(op.value["what"] == "merged" for op in record.history.notes("tally"))

@@ -99,7 +99,7 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
     ]
     record = run(RunSpec("operated", nodes=3, faults="none", time_s=20.0, operations=(*calls, *later)))
     require_valid(record)
-    assert "singletons: a stop has cut a message off" in record.marks
+    assert "shards: work in progress is cancelled for a stop" in record.marks
     assert "singletons: a start that hangs is killed" in record.marks
     assert "jobs: the record is far ahead of the clock" in record.marks
 

@@ -41,14 +41,22 @@ class Player(quorate.Durable[Purse]):
 
 
 class Score(quorate.Singleton[int]):
+    copy_every_s = 60
+
     def take_over(self, state):
         pass
 
     def hand_over(self):
         return 1
 
+    def reconcile(self, parked):
+        pass
+
+    def score(self):
+        pass
+
     def leave(self):
-        raise quorate.Exit("normal", reply=None)
+        raise quorate.Exit("normal")
 
 
 STARTER = [Purse()]
@@ -86,7 +94,8 @@ def test_other_advice_is_not_marked(caplog):
 def test_a_drop_and_the_summary_of_its_repeats_are_marked(caplog):
     with quorate.Sandbox(Score) as box:
         for key in "abc":
-            box.entity(Score, key).call(Score.leave)
+            box.entity(Score, key).call(Score.score)
+            box.entity(Score, key).cast(Score.leave)
         box.advance(5)
     first, others = losses(caplog)
     assert "'a' (Score) has ended" in first and others.startswith("2 more (b, c)")
@@ -104,7 +113,8 @@ def box():
 @pytest.mark.parametrize("number", range(5))
 def test_exits(box, number):
     for key in range(5):
-        box.entity(Score, key).call(Score.leave)
+        box.entity(Score, key).call(Score.score)
+        box.entity(Score, key).cast(Score.leave)
     box.advance(5)
     assert box.problems() == []
 
@@ -133,5 +143,5 @@ def test_the_summary_names_a_few_tests_for_each_kind_and_fails_none(tmp_path, op
         *(f"test_game.py::test_exits[{number}]" for number in range(3)),
         "test_game.py::test_template (seed 4)",
     ]
-    assert sum("before it handed over" in line for line in lines) == 3
+    assert sum("since its last copy" in line for line in lines) == 3
     assert "in 2 more" in output and "copy.deepcopy(template)" in output and "test_expects" not in output

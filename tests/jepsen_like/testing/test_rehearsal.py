@@ -46,8 +46,22 @@ class WithoutStart(Counter, name="counter"):
 
 
 class WithoutHandOver(Counter, name="counter"):
+    """Is copied only when it stops, which fails once it has changed."""
+
+    copy_every_s = 3600
+    has_added = False
+
     def hand_over(self) -> Count:
-        raise KeyError("count")
+        if self.has_added:
+            raise KeyError("count")
+        return self.count
+
+    def reconcile(self, parked: quorate.Parked[Count]) -> None:
+        self.count.value = max(self.count.value, parked.state.value)
+
+    def add(self) -> None:
+        self.has_added = True
+        super().add()
 
 
 class WithLaterState(Counter, name="counter"):

@@ -79,6 +79,9 @@ class Tally(quorate.Singleton[int]):
     def hand_over(self):
         return self.count
 
+    def reconcile(self, parked):
+        self.count += parked.state - (parked.base or 0)
+
     def add(self):
         self.count += 1
         return self.count
@@ -142,7 +145,7 @@ def test_a_test_with_a_day_and_a_restart_keeps_its_budget_of_function_calls():
     assert pstats.Stats(profile).total_calls < 170_000
 
 
-def test_a_stop_hands_over_and_a_crash_does_not(box):
+def test_a_stop_saves_and_a_crash_does_not(box):
     tally = box.singleton(quorate.Name(Tally, "tally"))
     tally.call(Tally.add)
     box.restart()
