@@ -23,12 +23,12 @@ def in_cluster(release, folder, steps):
     simulate(main)
 
 
-async def check_merged_once(sim, objects, *more, word="parked"):
+async def check_merged_once(sim, objects, *more):
     """Also after all nodes have started again."""
     for _ in range(2):
         await sim.run_for(60)
         for kind, key, is_interrupted in objects:
-            expected = ["saved", word, "living", *["interrupted"] * is_interrupted, *more]
+            expected = ["saved", "parked", "living", *["interrupted"] * is_interrupted, *more]
             ref = await find(sim.node("n2"), kind, key)
             assert await ref.call(Guests.read) == sorted(expected), (kind, key)
         for name in filter(sim.running, sim.names):
