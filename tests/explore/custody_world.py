@@ -10,6 +10,7 @@ Assumptions:
 * There is one owner at a time, and it has parked its state before the next one asks. One that parks later is one that does not answer.
 * A write in doubt may have taken effect, or may do so later, until its guard fails. It is repeated before the next one.
 * An offer may arrive at any later time, and again. A node's copy of the store may be as old as when it parked its state.
+* Owners may be of 0.7.0, which merges in memory, parks half a message, and drops unsaved changes in a crash. `merge_world.py` has the copy.
 * A disk keeps what was synced. `reconcile` adds what a state has beyond its base.
 """
 
@@ -192,7 +193,7 @@ class Parking(World):
         yield self._step(f"{node} loses its session", "cut_off", optional=True)
         if "crash" in self.events:
             yield self._step(
-                f"{node} loses its session in the middle of a message", "cut_off interrupted", fault=True
+                f"{node} has 0.7.0, and loses its session in a message", "cut_off interrupted", fault=True
             )
             yield self._step(f"the singleton crashes on {node}", "crash", fault=True)
             yield self._step(f"{node} is killed, and starts again", "kill", fault=True)

@@ -1,7 +1,7 @@
-"""The life of one object: the real `Activation` in a real `Shard`, with stand-ins for its process, its lease and the store.
+"""The life of one object: the real `Activation` and its `Copy` in a real `Shard`, with stand-ins for its process, its lease and the store.
 
 Nothing is handled or saved once the object's memory does not count, or while it retires. A retire always ends the process. Half a
-message never counts as a whole state. Each stop ends, or is called off so that the object goes on.
+message is never handed over, and a copy with an acknowledged change always is. Each stop ends, or is called off so that the object goes on.
 
 Assumptions:
 
@@ -9,6 +9,7 @@ Assumptions:
 * A task of the node runs in one step, when what it waits for has happened. Only a deletion takes two.
 * The shard has an object hand over only when no message is in progress, because `Quiescence` waits for it or cuts it off.
 * `Process` has the rules of `ProcessControl`. The object has no children, jobs or streams.
+* An object that `copies` has `reconcile`, and its copy is never saved in the background: see `copy_world.py`. Any other is a `Durable`.
 
 Each disturbance counts as a fault, so `faults` limits the length of a story, and without a limit the search still ends.
 """
@@ -18,18 +19,20 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, EncodeError
+from quorate.core.processes.status import ALIVE, EXITING
 from quorate.registry.description import Description
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.keys import encode_name
 from quorate.registry.singletons.shards.activation import Activation, Handed
+from quorate.registry.singletons.shards.copy import Copy
 from quorate.registry.singletons.shards.fitness import Fitness
 from quorate.registry.singletons.shards.lifecycle import OVER, Stage
 from quorate.registry.singletons.shards.on_demand import OnDemand
@@ -51,7 +54,7 @@ TAKEN_BACK = "it takes its state back"
 LAST_SAVE = "`terminate` saves a checkpoint"
 NO_SAVE = "a checkpoint is refused, because its memory does not count"
 NOT_TAKEN = "the store does not take the state"
-WITH_A_TIMER = f"{NOT_TAKEN}, and the object has a timer and a message"
+LEFT = "it exits, and leaves its copy"
 TASKS = {
     "_retire": "the deletion ends",
     "_end_retired": "the node stops the retired object",
@@ -139,10 +142,14 @@ class Process:
     taking: bool = True  # in `take_over`
     stopping: bool = False
     exited: bool = False
+    memory: str = "whole"
+    copier: Copy | None = None
 
     pid, dependents, terminated = None, NoTasks(), False
-    ended_by_message = True
-    _quorate_hands_over, _quorate_description = True, Description()
+    ended_by_message = used = True
+    copy_every_s, state_version = None, 0
+    _quorate_cell = property(lambda self: SimpleNamespace(control=self))
+    _quorate_description = property(lambda self: self.home.description)
 
     @property
     def at_rest(self) -> bool:
@@ -155,10 +162,10 @@ class Process:
             drop_mailbox=list,
             optional=None,
             last_message=list,
-            kernel=SimpleNamespace(uses_timers=lambda pid: self.home.trouble == WITH_A_TIMER),
-            pid=None,
-            monitors=None,
-            links=None,
+            server=self,
+            state=EXITING if self.stopping else ALIVE,
+            reentrant_calls=int,
+            has_whole_state=lambda: not self.busy,
             mailbox=None,
         )
 
@@ -181,6 +188,8 @@ class Process:
         self.suspended = False
 
     def interrupt(self) -> None:
+        if self.busy and self.copier is not None:
+            self.copier.spoil()
         self.cut_off, self.busy = self.cut_off or self.busy, False
 
     def take_mailbox(self) -> list[object]:
@@ -197,12 +206,20 @@ class Process:
         return Done(finish(function(self)))
 
     async def drained(self, clock: object, limit_s: float) -> None:
-        self.submit(lambda _: self.home.one.runtime.hand_over())
+        if self.exited:
+            raise CalleeExited("it has exited", SAVED)
 
     def hand_over(self) -> str:
         if self.home.trouble == "hand_over raises":
             raise ValueError
-        return "state"
+        return self.memory
+
+
+class Unsaved(Copy):
+    __slots__ = ()
+
+    def _write_soon(self) -> None:
+        """No write begins."""
 
 
 class Run(Activation):
@@ -213,9 +230,10 @@ class Run(Activation):
     def _report(self, *failure: object) -> None:
         """That is only for operators."""
 
-    def _drops_state(self) -> bool:
-        """That decides only about a report."""
-        return False
+    def took_over(self) -> None:
+        super().took_over()
+        if self.copy is not None:
+            self.copy.__class__ = Unsaved
 
     def _taking(self, steps: Any, *how: object) -> "asyncio.Future[Any]":
         steps.close()
@@ -238,15 +256,17 @@ class Home(Shard):
     """A `Shard` with one activation. It is also its own lease, site, kernel, pacer and `States`."""
 
     name, fence, now_s, clock, keys = KEY, FENCE, 0.0, None, Keys(None)
-    waiting = property(lambda self: {KEY: ()} if self.trouble == WITH_A_TIMER else {})
+    waiting = property(lambda self: {KEY: ()} if self.trouble == NOT_TAKEN else {})  # so no save is repeated
     is_open = over = was_durable = _quiescing = _jobs_held = _may_stay = False
     _change = _on_end = _waker = None
-    lease = site = kernel = pacer = states = reports = property(lambda self: self)
+    lease = site = kernel = loop = pacer = states = reports = saves = property(lambda self: self)
+    unsaved, no_state = property(lambda self: {}), b"None"
     listener = kind = _class_name = None
     counts = property(lambda self: Counter())  # only for reports, so no part of the searched state
     fitness = property(lambda self: Fitness())  # likewise
 
-    def __init__(self, *, alone: bool) -> None:
+    def __init__(self, *, alone: bool, copies: bool) -> None:
+        self.copies = copies
         self.alone, self.lease_valid, self.is_open, self.over = alone, True, False, False
         self.process, self.one = Process(self), Run(self, KEY, FENCE, None)
         self.one.control, self.one.runtime = self.process, Runtime(self.process, self.one)
@@ -255,21 +275,39 @@ class Home(Shard):
         self.trouble = ""  # what goes wrong in the present step
         # What the properties are about:
         self.void = ""  # why its memory does not count
-        self.deleted = self.handed = self.ends = False
+        self.deleted = self.handed = self.has_left = self.ends = False
+        self.owes = False  # an acknowledged change is only in its memory and its copy
 
     @property
     def description(self) -> Description:
-        return Description(hands_over=True, stops_plainly=self.trouble != "hand_over waits")
+        return Description(hands_over=True, reconciles=True, durable=not self.copies)
 
     @property
     def policy(self) -> Policy:
         return SOLO if self.alone else ON_DEMAND
+
+    def describe(self, key: bytes) -> str:
+        return "the object"
 
     def log(self, *about: object) -> Any:
         return SILENT
 
     def dropped(self, *report: object, **how: object) -> None:
         """That is only for operators."""
+
+    def plan(self, *visit: object) -> None: ...
+
+    def call_soon(self, renew: object, context: object) -> None: ...
+
+    def mark_used(self) -> None: ...
+
+    def now(self) -> float:
+        return 0.0
+
+    unwatch = plan
+
+    def last(self, one: Activation) -> bytes:
+        return b"'whole'"
 
     def valid(self) -> bool:
         return self.lease_valid
@@ -319,15 +357,17 @@ class Home(Shard):
 
     def put_away(self, one: Activation, handed: Handed) -> Ready | None:
         assert not self.deleted, "its state is put away, although it has retired"
-        assert handed.interrupted or not self.process.cut_off, (
-            "half a message is handed over as a whole state"
-        )
+        assert handed.outcome != b"'half'", "half a message is handed over"
         if not self.alone:
             handed.encoded()
-        self.handed = True
+        self.handed, self.owes = True, self.owes and handed.outcome != b"'changed'"
         if self.alone or not self.lease_valid:
             return None
-        return Ready("no majority" if self.trouble in (NOT_TAKEN, WITH_A_TIMER) else None)
+        return Ready("no majority" if self.trouble == NOT_TAKEN else None)
+
+    def leave(self, one: Activation, handed: Handed) -> None:
+        self.put_away(one, handed)
+        self.has_left = True
 
     def carry(self, one: Activation, handed: Handed) -> bool:
         return False
@@ -359,12 +399,11 @@ class Life(World):
 
     alone: bool
     faults: int
-    goals: tuple[str, ...] = field(
-        default=(RETIRED, RETIRE_FAILS, HALF, TAKEN_BACK, LAST_SAVE, NO_SAVE), repr=False
-    )
+    copies: bool = True
+    goals: tuple[str, ...] = field(default=(), repr=False)
 
     def parts(self) -> dict[str, object]:
-        home = Home(alone=self.alone)
+        home = Home(alone=self.alone, copies=self.copies)
         home.is_open = True
         return {"shard": home}
 
@@ -399,8 +438,11 @@ class Life(World):
         assert not home.tasks, f"{[*home.tasks]} never ends"
         if home.process.exited:
             assert not home.active and home.one.stage in OVER, "the shard never learns of the exit"
+            assert home.deleted or not home.owes, "an acknowledged change is lost"
             if home.deleted:
                 state.reach(RETIRED)
+            if home.has_left:
+                state.reach(LEFT)
             return
         assert not home.deleted, "it has retired, but its process lives on"
         assert not home.void and not home.ends, "it has to stop, but its process lives on"
@@ -442,16 +484,22 @@ class Life(World):
             return
         if home.handed:
             state.reach(TAKEN_BACK)
+        home.process.memory = "whole"
+        home.one.took_over()
         home.one._began()
 
     def message_begins(self, state: State) -> None:
-        state["shard"].process.busy = True
+        process = state["shard"].process
+        process.busy, process.memory = True, "half"
 
     def message_ends(self, state: State) -> None:
-        process = state["shard"].process
+        home, process = state["shard"], state["shard"].process
         if not process.gate_open():
             process.interrupt()
-        process.busy = False
+            return
+        process.busy, process.memory = False, "changed"
+        if process.copier is not None and process.copier.renew(True):
+            home.owes = True
 
     def cut_off(self, state: State) -> None:
         state["shard"].process.interrupt()
@@ -462,7 +510,10 @@ class Life(World):
         self.crash(state)
 
     def crash(self, state: State) -> None:
-        state["shard"].process.stopping, state["shard"].process.busy = True, False
+        process = state["shard"].process
+        process.stopping, process.busy = True, False
+        if process.copier is not None:
+            process.copier.spoil()
 
     def exit(self, state: State) -> None:
         home = state["shard"]
@@ -480,12 +531,7 @@ class Life(World):
                 if not home.deleted:
                     yield Step("the store has deleted the state", self.deleted)
             elif name in ("_put_away", "_save_idle"):
-                troubles = (
-                    "hand_over raises",
-                    "the state cannot be encoded",
-                    NOT_TAKEN,
-                    WITH_A_TIMER,
-                )
+                troubles = ("hand_over raises", "the state cannot be encoded", NOT_TAKEN)
             waits = name != "_retire" and name != "_end_after" and deleting
             if waits or (troubles and name != "_retire" and not (process.at_rest or process.exited)):
                 continue
@@ -530,7 +576,6 @@ class Life(World):
             return
         if one.stage <= Stage.RUNNING and not process.busy and not process.exited:
             yield Step("the shard has the object hand over", self.leave, "")
-            yield Step("the shard has the object hand over, which has to wait", self.leave, "hand_over waits")
             yield Step(
                 "the shard has the object hand over, which raises", self.leave, "hand_over raises", fault=True
             )
@@ -569,14 +614,17 @@ class Life(World):
         """`Shard.stop_alone`, which holds the object and waits for its message."""
         home = state["shard"]
         home.one.hold()
-        home.stop(home.one, home._put_away(home.one, None))
+        home.stop(home.one, home._put_away(home.one))
 
     def take_back(self, state: State) -> None:
         with suppress(Waits):
             state["shard"].one.take_over("state")
 
 
-ENTITY, SINGLETON = Life(alone=False, faults=2), Life(alone=True, faults=2)
+GOALS = (RETIRED, RETIRE_FAILS, HALF, LAST_SAVE, NO_SAVE)
+ENTITY = Life(alone=False, faults=2, goals=(*GOALS, LEFT))
+SINGLETON = Life(alone=True, faults=2, goals=(*GOALS, LEFT, TAKEN_BACK))
+DURABLE = Life(alone=True, faults=2, copies=False, goals=(*GOALS, TAKEN_BACK))
 
-SMALL = [ENTITY, SINGLETON]
-LARGE = [Life(alone=False, faults=NO_LIMIT), Life(alone=True, faults=NO_LIMIT)]
+SMALL = [ENTITY, SINGLETON, DURABLE]
+LARGE = [replace(one, faults=NO_LIMIT) for one in (*SMALL, replace(DURABLE, alone=False, goals=GOALS))]

@@ -8,7 +8,7 @@ from quorate.registry.singletons.shards import activation
 from quorate.registry.singletons.shards.lifecycle import MAY_SAVE, NEXT, Event, Stage
 from tests.planted.bugs import BUGS
 
-from .lifecycle_world import ENTITY, SINGLETON, SMALL, Life
+from .lifecycle_world import DURABLE, ENTITY, SINGLETON, SMALL, Life
 from .plants import assert_found, edited
 from .search import explore
 
@@ -23,7 +23,6 @@ TRANSITIONS = {
     (Stage.DROPPED, Event.BEGAN, Stage.RUNNING): "its state is saved",
     (Stage.RESUMING, Event.BEGAN, Stage.RESUMING): "for ever",
     (Stage.RESUMING, Event.END, Stage.ENDING): "stopped in take_over",
-    (Stage.DRAINING, Event.GO_ON, Stage.DRAINING): "for ever",
     (Stage.RETIRED, Event.EXIT, Stage.RETIRED): "never learns of the exit",
 }
 EDITS = {
@@ -36,11 +35,10 @@ EDITS = {
     ): "never handles a message",
     (
         ACTIVATION,
-        "if self._retiring is not None or self.control",
-        "if self.control",
+        "if saves or self._retiring is not None or",
+        "if saves or",
     ): "its key can start again",
-    (ACTIVATION, "Event.DROP if self.interrupted else Event.END", "Event.END"): "a message was cut off",
-    (ACTIVATION, "Handed(state, outcome, self.interrupted)", "Handed(state, outcome)"): "half a message",
+    (ACTIVATION, "self.shard.states.leave(self, Handed(None, copy.data))", "pass"): "change is lost",
     (SHARD, "None if one.stage in DELETED else self.states", "self.states"): "although it has retired",
 }
 
@@ -59,16 +57,23 @@ def test_the_search_finds_that_half_a_message_is_kept(world: Life) -> None:
 @pytest.mark.parametrize(("stage", "event", "wrong"), TRANSITIONS, ids=lambda one: one.name)
 def test_the_search_finds_a_wrong_transition(stage: Stage, event: Event, wrong: Stage) -> None:
     assert_found(
-        Life(alone=False, faults=3), patch.dict(NEXT[stage], {event: wrong}), TRANSITIONS[stage, event, wrong]
+        Life(alone=True, faults=3, copies=False),
+        patch.dict(NEXT[stage], {event: wrong}),
+        TRANSITIONS[stage, event, wrong],
     )
 
 
 @pytest.mark.parametrize("stage", [Stage.DROPPED, Stage.FAILING, Stage.RETIRED], ids=lambda one: one.name)
 def test_the_search_finds_a_stage_that_must_not_save(stage: Stage) -> None:
-    assert_found(ENTITY, patch.object(activation, "MAY_SAVE", MAY_SAVE | {stage}), "its state is saved")
+    assert_found(DURABLE, patch.object(activation, "MAY_SAVE", MAY_SAVE | {stage}), "its state is saved")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("edit", EDITS, ids=EDITS.values())
 def test_the_search_finds_a_bug_of_the_shell(edit: tuple[str, str, str]) -> None:
     assert_found(ENTITY, edited(*edit), EDITS[edit])
+
+
+def test_the_search_finds_that_terminate_saves_half_a_message() -> None:
+    bug = edited(ACTIVATION, "self.control.cut_off and self.shard.description.hands_over:", "False:")
+    assert_found(Life(alone=True, faults=3, copies=False), bug, "a message was cut off")

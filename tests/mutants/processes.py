@@ -381,4 +381,35 @@ SIGNALS = (
     ),
 )
 
-PROCESSES = Group("processes", "core", "tests/core", (), SIGNALS + INLINE_CALLS)
+ANSWERS = (
+    Mutant(
+        "a copy taken for a reply in the middle of another message",
+        "servers/server_cell.py",
+        "copier.renew(self._current is NOTHING or self._current is request)",
+        "copier.renew(True)",
+        first="../contract/test_copy.py::test_a_reentrant_call_that_ends_inside_a_failing_message_is_undone_with_it",
+    ),
+    Mutant(
+        "a copy taken after a crash",
+        "servers/server_cell.py",
+        "        if outcome.after_exit or outcome.crashed:\n            self._spoil_copy()\n",
+        "",
+        first="../contract/test_copy.py::test_a_failed_message_changes_nothing_and_takes_nothing_along[bug]",
+    ),
+    Mutant(
+        "a reply that changes while it waits for its copy",
+        "servers/server_cell.py",
+        "send = partial(self.as_sender, self._send, caller, detached(self.kernel, value), error)",
+        "send = partial(self.as_sender, self._send, caller, value, error)",
+        first="../contract/test_copy.py::test_queued_messages_share_a_write_and_keep_their_own_replies",
+    ),
+    Mutant(
+        "an answer sent through a closed gate",
+        "servers/server_cell.py",
+        "if self.gate is None or (verdict := self.gate.check()) is True:",
+        "if self.gate is None or isinstance(verdict := self.gate.check(), bool):",
+        first="../contract/test_copy.py::test_no_reply_leaves_after_the_lease",
+    ),
+)
+
+PROCESSES = Group("processes", "core", "tests/core", (), SIGNALS + ANSWERS + INLINE_CALLS)

@@ -1,117 +1,85 @@
-"""The world of `model.py`, in which a merge is no single event: the singleton takes each step of the real `MergeMachine`.
+"""The world of `model.py`, for a singleton with `reconcile`: its copy is saved in the background, and before and after each merge.
 
-This also stands in for `merge_message.py`, the marks, the deposits, and what `ShardOwner` passes from one ownership to the next. The
-private methods have the names of those in the shells. A state may have a change twice, but only as often as `may_double` has allowed.
+`Owner.state` is the copy. This stands in for `Copy`, whose real code `tests/explore/copy_world.py` searches. It also stands in for
+`MergeMessage`, the grace, the marks, the deposits, and what `ShardOwner` passes from one ownership to the next. The private methods have
+the names of those in the shells.
 """
 
-from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import Any
 
+from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
 from quorate.registry.singletons.custody import machine
 from quorate.registry.singletons.custody.machine import Found, held_by
-from quorate.registry.singletons.shards.merge_machine import MergeMachine, Past, Phase
-from tests.registry.custody.model import NODES, OVERLAP, SMALL, Node, Owner, Part, World, changes
+from tests.registry.custody.model import (
+    LARGE,
+    MERGED,
+    NODES,
+    OVERLAP,
+    SMALL,
+    Node,
+    Owner,
+    Part,
+    World,
+    changes,
+    is_large,
+)
 
 # For `World.note`:
-UPPER = "a merge ends that has saved the object before and after"
-LOWER = "a merge ends that has run no other hook"
-UNDONE = "half a merge is undone"
-DOUBLED = "half a merge is kept"
-HANGS = "an object starts again, because its second take_over hangs"
-SAVES_FIRST = "an object starts again, because its merge has failed before"
-OUTDATED = "an object starts again, because a checkpoint has waited for its merge"
-POSTPONED = "a merge is postponed"
+SAVES_FIRST = "a merge waits for the save of the copy"
+UNDONE = "a merge stops, and leaves nothing"
+IN_DOUBT = "an owner ends while the save of its merge is in doubt"
+MARKED = "a merged state is too large for the store"
+HALF = "a state is merged that 0.7.0 has parked in the middle of a message"
+KEPT = "an object exits with a copy that is not saved"
+ON_DISK = "a copy is written to the disk in a grace"
+SURVIVES = "a node is killed in a grace, and keeps its copy"
 WAITS = "a state waits for that of a marked ownership"
 INHERITED = "an owner inherits an offer"
 UNMARKED = "a node deletes the mark of a state that it does not have"
 FETCHED = "an owner's node fetches a deposited state"
 PRUNED = "an owner gives up a state that cannot come"
 
-HOOKS = (Phase.SAVE, Phase.TAKE_BACK, Phase.SAVE_MERGED, Phase.GO_ON)
 
+class Phase(Enum):
+    """Of the merge of the first of `Owner.merges`."""
 
-@dataclass(slots=True)
-class Attempt:
-    """One try to merge the first of `Owner.merges`."""
-
-    machine: MergeMachine
-    added: bytes | None = None  # the changes that `reconcile` has made
-    handed: bytes | None = None  # a whole state that the store may lack
-    is_writing: bool = False
-    is_awaited: bool = False  # a checkpoint of `run` is held
-    is_excused: bool = False
-    is_unsavable: bool = False  # so that nothing can be undone
+    SAVE = auto()
+    RECONCILE = auto()
+    MARK = auto()
+    SAVE_MERGED = auto()
 
 
 @dataclass(slots=True)
 class Process:
-    holds: bool
-    has_changes: bool = False
-    is_postponed: bool = False
-    attempt: Attempt | None = None
+    is_dirty: bool = False  # the store has not confirmed the copy
+    is_saving: bool = False
+    has_exited: bool = False
+    phase: Phase | None = None
+    merged: bytes | None = None  # the memory, from the end of `reconcile` until it is the copy
+
+
+@dataclass(slots=True)
+class Grace:
+    is_paused: bool = True
+    is_barred: bool = False  # the copy was parked, so no write begins
+    before: ParkedState | None = None  # the interim state that it has replaced
 
 
 class MergeWorld(World):
-    """The singleton `holds` something from its start, or not. One that `runs` always seems to have changes, once it has begun."""
-
     WITHOUT_OWNER = (*World.WITHOUT_OWNER, "sweep", "restart")
 
     process = Part(None)
+    grace = Part(None)
     marks = Part(frozenset())
     deposits = Part(())
-    pasts = Part(frozenset())  # a node, a fence, and a `Past` other than NONE
     inherited = Part(())  # a node, and an offer for its next ownership
     stays = Part(None)  # the node that has released the singleton only to start it again
     members = Part(tuple((name, 1, 0) for name in NODES))
-    # What the properties are about:
-    excused = Part(b"")  # a change, each time that it may count once more
-    happened = Part(
-        frozenset()
-    )  # a node, a fence, and what the merge of that state has done in the node's present life
-
-    def __init__(
-        self,
-        parts: Any = None,
-        *,
-        holds: bool = False,
-        runs: bool = False,
-        **settings: Any,
-    ) -> None:
-        super().__init__(parts, **settings)
-        self.holds, self.runs = holds, runs
-
-    # The properties
-
-    def _has(self, me: Owner, state: bytes) -> None:
-        twice = Counter(state[1:]) - Counter(changes(state))
-        assert twice <= Counter(self.excused), "a change counts twice"
-        assert self.confirmed <= changes(state), "a confirmed checkpoint is lost"
-        me.state = state
-        self._had(me, state)
-
-    def _event(self, me: Owner, what: str) -> tuple[str, int, str]:
-        return me.node, me.merges[0][0].fence, what
-
-    def _once(self, me: Owner, what: str) -> None:
-        assert self._event(me, what) not in self.happened, f"for one state and node, twice: {what}"
-        self.happened |= {self._event(me, what)}
-        self.note(what)
-
-    def _allow_again(self) -> None:
-        """A fault has happened, or a merge has ended. Both are finite, so a restart after each is no loop."""
-        self.happened = frozenset(one for one in self.happened if one[2] != SAVES_FIRST)
-
-    def _keep_half(self, me: Owner, attempt: Attempt) -> None:
-        """The memory is saved or parked in the middle of a merge."""
-        if attempt.added and attempt.machine.may_double and not attempt.is_excused:
-            if not attempt.is_unsavable:
-                self._once(me, DOUBLED)
-            attempt.is_excused = True
-            self.excused = bytes(sorted(self.excused + attempt.added))
 
     # The start
 
@@ -129,7 +97,7 @@ class MergeWorld(World):
                 me.writes[0] = partial(MergeWorld._start, first=me.writes[0], offers=tuple(offers))
 
     def _begin(self, me: Owner, found: Found | None) -> None:
-        self.process = Process(self.holds)
+        self.process = Process()
         super()._begin(me, found)
 
     def _unmerged(self, me: Owner, answering: str) -> list[ParkedStateOffer]:
@@ -152,25 +120,121 @@ class MergeWorld(World):
         for offer in offers:
             self.offered(offer)
 
-    # Between merges
+    # The copy
 
     def use(self, me: Owner, size: str = "") -> None:
         super().use(me, size)
-        self.process.has_changes = True
+        self.process.is_dirty = True
 
-    def read(self, me: Owner) -> None:
-        """A message changes nothing, which the library cannot know."""
-        me.used = self.process.has_changes = True
+    def shrink(self, me: Owner) -> None:
+        """A message makes a large state small."""
+        me.used, me.state = True, SMALL + me.state[1:]
+        self.process.is_dirty = True
 
-    def hold(self, _: Owner) -> None:
-        """The singleton starts a timer, for example."""
-        self.process.holds = True
+    def save(self, me: Owner) -> None:
+        """A background save begins."""
+        if self.process.is_dirty and not self.process.is_saving:
+            self.process.is_saving = True
+            me.writes.append(partial(MergeWorld._secure_copy, data=me.state))
 
-    def _checkpoint(self, me: Owner, outcome: str, data: bytes, holds: tuple[int, ...]) -> bool:
-        super()._checkpoint(me, outcome, data, holds)
-        if outcome == "confirmed" and data == me.state and self.process.attempt is None:
-            self.process.has_changes = self.runs
+    def _secure_copy(self, me: Owner, outcome: str, data: bytes) -> bool:
+        """Each attempt has the latest copy."""
+        process = self.process
+        process.is_saving = False
+        if self._secure(me, outcome, data):
+            process.is_dirty = data != me.state
+        else:
+            self.save(me)
+        self._advance(me)
         return True
+
+    def _secure(self, me: Owner, outcome: str, data: bytes) -> bool:
+        last = self._interim(me) or me.last
+        if data == (last.data or SMALL):
+            return True
+        if is_large(data):
+            self._keep_interim(me, data)
+            self.parts[me.node].write()
+            return True
+        return self._save(me, outcome, data)
+
+    def _save(self, me: Owner, outcome: str, data: bytes) -> bool:
+        self._checkpoint(me, outcome, data, me.custody.holds)
+        return me.doubt is None
+
+    def _advance(self, me: Owner) -> None:
+        """Go on with what waits for the save of the copy."""
+        process = self.process
+        if process.is_dirty:
+            if process.has_exited or process.phase in (Phase.SAVE, Phase.SAVE_MERGED):
+                self.save(me)
+        elif process.has_exited:
+            self._release(me)
+        elif process.phase is Phase.SAVE:
+            process.phase = Phase.RECONCILE
+        elif process.phase is Phase.SAVE_MERGED:
+            self._done(me)
+
+    # The steps of a merge
+
+    def prepare(self, me: Owner) -> None:
+        self.process.phase = Phase.SAVE
+        if self.process.is_dirty:
+            self.note(SAVES_FIRST)
+        self._advance(me)
+
+    def reconcile(self, me: Owner) -> None:
+        """It adds what the parked state has beyond its base, and returns."""
+        process, (offer, base) = self.process, me.merges[0]
+        assert changes(base) <= changes(offer.state), "a state lacks its own base"
+        added = changes(offer.state) - changes(base)
+        assert added.isdisjoint(changes(me.state)), "a change counts twice"
+        self.note(OVERLAP if set(offer.holds) & set(me.custody.holds) else MERGED)
+        if offer.interrupted:
+            self.note(HALF)
+        size = LARGE if is_large(me.state) or is_large(offer.state) else SMALL
+        process.merged = size + bytes(sorted(changes(me.state) | added))
+        if is_large(process.merged):
+            self.note(MARKED)
+            process.phase = Phase.MARK
+        else:
+            process.phase = Phase.SAVE_MERGED
+            self._hold(me)
+            me.writes.append(MergeWorld._save_merged)
+
+    def _save_merged(self, me: Owner, outcome: str) -> bool:
+        merged = self.process.merged
+        if outcome != "lost":
+            self._had(me, merged)
+        if is_saved := self._save(me, outcome, merged):
+            self._has(me, merged)
+            self._done(me)
+        return is_saved
+
+    def mark(self, me: Owner, outcome: str = "confirmed") -> None:
+        """Once the store has confirmed the mark, the large state is the copy."""
+        process = self.process
+        if outcome != "lost":
+            self.marks |= {me.fence}
+        if outcome == "confirmed":
+            self._hold(me)
+            self._has(me, process.merged)
+            process.phase, process.merged, process.is_dirty = Phase.SAVE_MERGED, None, True
+            self._advance(me)
+
+    def _offer(self, me: Owner) -> ParkedStateOffer:
+        """The very object that `Custody` has, also in a copy of the owner."""
+        offer = me.merges[0][0]
+        return me.custody.unfinished_offer(offer.fence) or offer
+
+    def _hold(self, me: Owner) -> None:
+        me.custody.merged(self._offer(me), self._of(me.history), None if me.doubt else me.last.revision)
+
+    def _done(self, me: Owner) -> None:
+        if me.custody.shared is not None:
+            me.writes.append(partial(World._record_held, holds=me.custody.holds))
+        self.process.phase = self.process.merged = None
+        me.merges.pop(0)
 
     def _dismiss(self, me: Owner, offer: ParkedStateOffer) -> None:
         me.writes.append(partial(MergeWorld._record_dismissed, fence=offer.fence))
@@ -182,233 +246,73 @@ class MergeWorld(World):
             me.custody.not_merged(offer)
         return done
 
-    # The steps of a merge
+    # A grace
 
-    def prepare(self, me: Owner) -> None:
-        process, key = self.process, (me.node, me.merges[0][0].fence)
-        past = next((one[2] for one in self.pasts if one[:2] == key), Past.NONE)
-        process.attempt = Attempt(
-            MergeMachine.begin(past, holds=process.holds, has_changes=process.has_changes)
-        )
-        process.is_postponed = False
-        self._advance(me)
+    def pause(self, me: Owner) -> None:
+        """The lease ends, and the session may still resume."""
+        self.grace = grace = Grace()
+        if self.process.is_dirty and me.started and not self._awaits_state(me):
+            self.note(ON_DISK)
+            grace.is_barred, grace.before = True, self.parts[me.node].parked.get(me.fence)
+            self._park(me, self._parked(me))
 
-    def hand_over(self, me: Owner, how: str = "") -> None:
-        """It returns a state, which may be "unsavable". Or it "raises" an error of its own, or the cluster is "unavailable"."""
-        attempt = self.process.attempt
-        self.process.has_changes = True
-        attempt.is_unsavable |= how in ("unsavable", "raises")
-        if how == "unavailable":
-            attempt.machine.unavailable()
-        elif how == "raises":
-            attempt.machine.not_saved(has_handed_over=False)
+    def resume(self, me: Owner) -> None:
+        grace = self.grace
+        grace.is_paused = False
+        if not grace.is_barred:
+            self.grace = None
+        elif grace.before is None:
+            del self.parts[me.node].parked[me.fence]  # the disk has it until `sync`
         else:
-            attempt.handed = me.state
-            if attempt.machine.has_returned:
-                self._hold(me)
-            if how == "unsavable":
-                attempt.machine.not_saved(has_handed_over=True)
-            else:
-                attempt.is_writing = True
-                me.writes.append(MergeWorld._secure)
-        self._advance(me)
+            self._park(me, grace.before)
 
-    def _secure(self, me: Owner, outcome: str) -> bool:
-        attempt = self.process.attempt
-        if attempt.machine.has_returned or me.state != (me.last.data or SMALL):
-            self._checkpoint(me, outcome, me.state, me.custody.holds)
-        if me.doubt is not None:
-            self.fail(me)
-            return True
-        attempt.handed, attempt.is_writing = None, False
-        attempt.machine.saved()
-        self._advance(me)
-        return True
-
-    def take_over(self, me: Owner, how: str = "") -> None:
-        """The second one returns, and perhaps "holds" something now. Or it "hangs"."""
-        process = self.process
-        attempt = process.attempt
-        if how == "hangs":
-            self._once(me, HANGS)
-            attempt.machine.take_over_hangs()
-        else:
-            process.holds |= how == "holds"
-            process.has_changes = self.runs or attempt.handed is not None
-            attempt.handed = None
-            attempt.machine.took_over(holds=process.holds)
-        self._advance(me)
-
-    def mark(self, me: Owner, outcome: str = "confirmed") -> None:
-        attempt = self.process.attempt
-        if outcome != "lost":
-            self.marks |= {me.fence}
-        if outcome == "confirmed":
-            attempt.machine.marked()
-        elif attempt.machine.has_returned:
-            self.fail(me)
-            return
-        else:
-            attempt.machine.unavailable()
-        self._advance(me)
-
-    def change(self, me: Owner) -> None:
-        """`reconcile` adds what the parked state has beyond its base."""
-        offer, base = me.merges[0]
-        assert changes(base) <= changes(offer.state), "a state lacks its own base"
-        if set(offer.holds) & set(me.custody.holds):
-            self.note(OVERLAP)
-        added = bytes((Counter(offer.state[1:]) - Counter((base or SMALL)[1:])).elements())
-        self.process.attempt.added, self.process.has_changes = added, True
-        self._has(me, SMALL + bytes(sorted(me.state[1:] + added)))
-
-    def save(self, me: Owner, by: str) -> None:
-        """A checkpoint begins during the merge, by "reconcile" or by a "task"."""
-        attempt = self.process.attempt
-        if by == "task" and attempt.machine.holds_checkpoints:
-            attempt.is_awaited = True
-            return
-        if by == "reconcile":
-            attempt.handed = me.state if attempt.machine.keeps_memory and not self.runs else None
-            attempt.is_writing = True
-        if contains := attempt.machine.checkpoints(by_reconcile=by == "reconcile"):
-            self._hold(me)
-        self._keep_half(me, attempt)
-        if by == "reconcile":
-            me.writes.append(partial(MergeWorld._admitted, contains=contains))
-        else:
-            self.checkpoint(me)
-
-    def _admitted(self, me: Owner, outcome: str, *, contains: bool) -> bool:
-        """After an error of its checkpoint, `reconcile` may return or fail."""
-        attempt = self.process.attempt
-        self._checkpoint(me, outcome, me.state, me.custody.holds)
-        attempt.is_writing = False
-        if outcome == "confirmed" and contains:
-            attempt.machine.recorded()
-            self.process.has_changes = self.runs
-        return True
-
-    def finish(self, me: Owner) -> None:
-        """`reconcile` returns."""
-        attempt = self.process.attempt
-        attempt.handed = None
-        attempt.machine.returned(holds=self.process.holds, is_awaited=attempt.is_awaited)
-        self._advance(me)
-
-    def _offer(self, me: Owner) -> ParkedStateOffer:
-        """The very object that `Custody` has, also in a copy of the owner."""
-        offer = me.merges[0][0]
-        return next((one for one in me.custody.unfinished() if one.fence == offer.fence), offer)
-
-    def _hold(self, me: Owner) -> None:
-        if (offer := me.custody.unfinished_offer(me.merges[0][0].fence)) is not None:
-            self._merged(me, offer)
-
-    def _merged(self, me: Owner, offer: ParkedStateOffer) -> None:
-        me.custody.merged(offer, self._of(me.history), None if me.doubt else me.last.revision)
-
-    def _advance(self, me: Owner) -> None:
-        process = self.process
-        merge = process.attempt.machine
-        if merge.phase in (Phase.MARK, Phase.MARK_MERGED) and me.fence in self.marks:
-            merge.marked()
-        if merge.phase in HOOKS and process.holds and not process.attempt.is_awaited:
-            assert self._event(me, "failed") in self.happened, "a hook runs in an object that holds something"
-        elif merge.phase is Phase.POSTPONED:
-            self.note(POSTPONED)
-            self._allow_again()
-            process.attempt, process.is_postponed = None, True
-            me.merges.append(me.merges.pop(0))
-        elif merge.phase is Phase.RESTART:
-            self._restart(me, merge)
-        elif merge.phase is Phase.DONE:
-            self._done(me, process.attempt)
-
-    def _done(self, me: Owner, attempt: Attempt) -> None:
-        assert attempt.added is not None, "a merge ends without reconcile"
-        assert attempt.machine.is_recorded or me.fence in self.marks, "neither a checkpoint nor a mark"
-        self.note(UPPER if attempt.machine.runs_hooks else LOWER)
-        self._remember(me, attempt.machine.past)
-        self._allow_again()
-        self._merged(me, self._offer(me))
-        if not attempt.machine.is_recorded:
-            me.unsaved |= set(attempt.added)
-        if me.custody.shared is not None:
-            me.writes.append(partial(World._record_held, holds=me.custody.holds))
-        self.process.attempt = None
-        me.merges.pop(0)
-
-    def _restart(self, me: Owner, merge: MergeMachine) -> None:
-        if not merge.runs_hooks and not merge.is_recorded:
-            self._once(me, SAVES_FIRST)
-        elif not merge.runs_hooks:
-            assert self.process.attempt.is_awaited, "a restart after a merge that has held no checkpoint"
-            self.note(OUTDATED)
-        self._remember(me, merge.past)
-        self._release(me)
-
-    def _remember(self, me: Owner, past: Past) -> None:
-        key = me.node, me.merges[0][0].fence
-        others = frozenset(one for one in self.pasts if one[:2] != key)
-        self.pasts = others if past is Past.NONE else others | {(*key, past)}
+    def sync(self, me: Owner) -> None:
+        super().sync(me)
+        if self.grace is not None and not self.grace.is_paused:
+            self.grace = None
 
     # The end
 
     def fail(self, me: Owner) -> None:
-        """The present step raises, and the singleton exits."""
-        handed = self.process.attempt.handed
-        is_kept = self._failed(me)
-        self._allow_again()
-        me.custody.not_merged(self._offer(me))
-        if not is_kept:
-            self._release(me)
-        elif handed is None:
-            self._keep(me, replace(self._parked(me), interrupted=True))
-            self._release(me)
-        else:
-            me.started, me.merges, self.process.attempt = False, [], None
-            me.writes = [MergeWorld._keep_cargo]
+        """A message fails, or a stop cuts it off. It may be a merge. The object exits, and its copy is saved."""
+        process = self.process
+        if process.phase is not None:
+            self._note_stop(me)
+            me.custody.not_merged(self._offer(me))
+        process.has_exited, process.phase, process.merged = True, None, None
+        me.writes = [write for write in me.writes if write is not MergeWorld._save_merged]
+        if process.is_dirty:
+            self.note(KEPT)
+        self._advance(me)
 
-    def _failed(self, me: Owner) -> bool:
-        """Returns whether the memory is kept."""
-        attempt = self.process.attempt
-        self._remember(me, attempt.machine.past)
-        if attempt.machine.phase is Phase.RECONCILE:
-            self.happened |= {self._event(me, "failed")}
-        if attempt.machine.keeps_memory:
-            self._keep_half(me, attempt)
-            return True
-        if attempt.added and not attempt.machine.is_recorded:
+    def _note_stop(self, me: Owner) -> None:
+        if self.process.merged is not None and me.doubt is not None:
+            self.note(IN_DOUBT)
+        elif self.process.phase is not Phase.SAVE and not self.process.is_dirty:
             self.note(UNDONE)
-        return False
-
-    def _keep_cargo(self, me: Owner, outcome: str) -> bool:
-        self._checkpoint(me, outcome, me.state, me.custody.holds)
-        if me.doubt is not None:
-            self._keep(me, self._parked(me))
-        self._release(me)
-        return True
 
     def cut_off(self, me: Owner, interrupted: str = "") -> None:
-        attempt = self.process.attempt
-        if attempt is None:
+        """A merge that is cut off ends its object, which leaves its copy only if that is not saved."""
+        if self.process.phase is None or self.process.is_dirty:
             super().cut_off(me, interrupted)
-        elif not self._failed(me):
-            self.owner = self.late = None
         else:
-            super().cut_off(me, "interrupted" if attempt.handed is None else "")
-        self.process = None
-        self._allow_again()
+            self._note_stop(me)
+            self.owner = self.late = None
+        self.process = self.grace = None
 
     def _release(self, me: Owner, disk: str = "works") -> None:
         self.inherited += tuple((me.node, offer) for offer in me.custody.unfinished())
-        self.stays, self.process = me.node, None
+        self.stays, self.process, self.grace = me.node, None, None
         super()._release(me, disk)
 
     def kill(self, me: Owner) -> None:
+        """It loses only the owner's own changes that are neither in the store nor on its disk."""
+        on_disk = self.parts[me.node].disk.get(me.fence)
+        me.unsaved -= changes(self.saved.data) | changes(on_disk and on_disk.data)
+        if on_disk is not None and not on_disk.interim:
+            self.note(SURVIVES)
         super().kill(me)
-        self.process = None
+        self.process = self.grace = None
         self._forget(me.node)
 
     def restart(self, name: str, how: str) -> None:
@@ -425,8 +329,6 @@ class MergeWorld(World):
     def _forget(self, name: str) -> None:
         since = dict(self.restarted)[name]
         self.members = tuple((name, since, 0) if one[0] == name else one for one in self.members)
-        self.pasts = frozenset(one for one in self.pasts if one[0] != name)
-        self.happened = frozenset(one for one in self.happened if one[0] != name)
         self.inherited = tuple(one for one in self.inherited if one[0] != name)
 
     # Marks, deposits, and the states that cannot come

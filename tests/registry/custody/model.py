@@ -248,7 +248,7 @@ class World:
         if found is not None and me.custody.holds:
             if is_large(found.state):
                 self._keep_interim(me)
-                me.writes.append(World._record_held)
+                me.writes.append(partial(World._record_held, holds=me.custody.holds))
             else:
                 me.started, self.found = False, (me.node, found)
                 me.writes.append(partial(World._record_held, began_with=found.state))
@@ -373,7 +373,7 @@ class World:
             self.offered(self.sent[-int(back) % len(self.sent)])
 
     def merge(self, me: Owner, how: str = "") -> None:
-        """The oldest merge ends: in memory, or it "saves" a checkpoint, or it "fails"."""
+        """The oldest merge ends: in memory, as in 0.7.0, or it "saves" a checkpoint, or it "fails"."""
         if not me.merges:
             return
         offer, base = me.merges.pop(0)
@@ -460,7 +460,7 @@ class World:
     # The end
 
     def cut_off(self, me: Owner, interrupted: str = "") -> None:
-        """The lease is lost, and the state is parked. Half a message is parked only for `reconcile`."""
+        """The lease is lost, and the state is parked. Only 0.7.0 parks an `interrupted` one, and only for `reconcile`."""
         self.owner = self.late = None
         if interrupted and not self.reconciles:
             self.crashed |= me.unsaved
@@ -577,7 +577,8 @@ class World:
         kept = self.parts[me.node].parked.get(me.fence)
         return kept if kept is not None and kept.revision == me.last.revision else None
 
-    def _keep_interim(self, me: Owner) -> None:
+    def _keep_interim(self, me: Owner, data: bytes | None = None) -> None:
         history = self._of(me.history)
         holds = tuple(one for one in me.custody.holds if one >= history.fence or history.lacks(one))
-        self._park(me, replace(self._parked(me), in_doubt=None, holds=holds, interim=True))
+        parked = replace(self._parked(me), data=data or me.state, in_doubt=None, holds=holds, interim=True)
+        self._park(me, parked)

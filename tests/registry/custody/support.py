@@ -11,6 +11,7 @@ def plain_histories(site):
         store=site.store,
         directory=SimpleNamespace(members={}, left_at={}),
         codec=site.codec,
+        clock=SimpleNamespace(wall=float),
         node=SimpleNamespace(name=""),
         now=float,
     )
