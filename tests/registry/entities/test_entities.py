@@ -67,14 +67,13 @@ def test_a_reference_works_although_its_sender_died_before_it_could_write_to_the
 
 
 class Basket(Ledger):
-    """Its `hand_over` takes a moment, and its timer is short."""
+    """Its stop takes a moment, and its timer is short."""
 
     idle_after_s = 5.0
 
-    async def hand_over(self) -> int:  # type: ignore[override]
+    async def terminate(self, reason: object) -> None:
         self.log.append((self.name, self.fence, "stopping"))
         await sleep(self.node.runtime.clock, 1.0)
-        return super().hand_over()
 
     async def tell_itself(self) -> None:
         Ref.of(self).cast(Basket.add, 1)
@@ -197,7 +196,7 @@ def test_states_that_were_left_are_offered_until_the_store_takes_them_and_the_ot
     run(main())
 
 
-def test_a_session_that_ends_while_an_idle_entity_is_saved_costs_its_neighbours_nothing() -> None:
+def test_a_session_that_ends_while_an_idle_entity_stops_costs_its_neighbours_nothing() -> None:
     async def main() -> None:
         async with Singles("abc", Basket) as singles:
             part, keys = neighbours(singles, 2)

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections.abc import Iterator
+from math import inf
 from typing import Any, ClassVar
 
 import pytest
 
 from quorate.consensus import Delete, Put
-from quorate.core import Ref, pack, sleep
-from quorate.registry import DoesNotStart, Name, Singleton
+from quorate.core import CalleeExited, Ref, pack, sleep
+from quorate.registry import DoesNotStart, Name, Parked, Singleton
 from quorate.registry.records.keys import (
     ENTITIES,
     PartitionName,
@@ -29,13 +30,12 @@ LARGE = b"x" * 1_200_000
 
 
 class Cart(Ledger):
-    """An entity that merges no states, and whose `hand_over` can be made to fail."""
+    """An entity that is saved only by a stop or a checkpoint, and whose hooks can be made to fail."""
 
     idle_after_s: ClassVar[float | None] = 5.0
-    reconcile = Singleton.reconcile
+    copy_every_s: ClassVar[float | None] = 3600.0
     fails = False
     refuses = 0
-    takes_s = 0.0
     neighbour: ClassVar[Ref["Cart"]]
 
     def take_over(self, state: int | None) -> None:
@@ -64,20 +64,26 @@ class Cart(Ledger):
     def hand_over(self) -> Any:
         if self.n < 0:
             return LARGE
-        return self._hand_over_late() if self.takes_s or self.fails else self.n or None
-
-    async def _hand_over_late(self) -> int:
         if self.fails:
             type(self).fails = False
             raise ConnectionError("the database is away")
-        await sleep(self.node.runtime.clock, self.takes_s)
-        return self.n
+        return self.n or None
+
+    def reconcile(self, parked: Parked[int]) -> None:
+        """The state of the later owner stays."""
+
+
+class SavedCart(Cart):
+    """Is saved before each reply."""
+
+    copy_every_s = None
+    reconcile = Singleton.reconcile
 
 
 @pytest.fixture(autouse=True)
 def _reset() -> Iterator[None]:
     yield
-    Cart.idle_after_s, Cart.fails, Cart.refuses, Cart.takes_s = 5.0, False, 0, 0.0
+    Cart.idle_after_s, Cart.fails, Cart.refuses = 5.0, False, 0
 
 
 def carts(singles: Singles, count: int) -> tuple[PartitionName, list[int]]:
@@ -248,37 +254,13 @@ def test_a_session_that_ends_during_a_move_costs_no_state(turns_before: int) -> 
     run(main())
 
 
-def test_an_entity_has_as_much_time_to_hand_over_as_a_singleton() -> None:
+def test_an_idle_entity_whose_hand_over_fails_keeps_its_last_copy() -> None:
     async def main() -> None:
-        async with Singles("abc", Cart) as singles:
-            part, (key,) = carts(singles, 1)
-            await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
-            owner = singles.owner(part)
-            there = other(owner)
-            Cart.takes_s = 25.0
-            await singles[there].move(part, singles.full(there))
-            await singles.until(lambda: singles.owner(part) == there, 60.0)
-            Cart.takes_s = 4.0
-            await singles.soon(singles[there].stop())
-            singles.kill(there)
-            Cart.takes_s = 0.0
-            assert await singles.soon(cart(singles, owner, key).call(Cart.add, 0)) == 5
-
-    run(main())
-
-
-def test_an_idle_entity_whose_hand_over_fails_goes_on() -> None:
-    async def main() -> None:
-        async with Singles("a", Cart) as singles:
-            _, (key,) = carts(singles, 1)
-            ref = cart(singles, "a", key)
+        async with Singles("a", SavedCart) as singles:
+            ref = singles["a"].entity(SavedCart, "k").within(60.0)
             await singles.soon(ref.call(Cart.add, 5))
-            Cart.fails = True
-            await singles.until(lambda: not Cart.fails)
-            assert await singles.soon(ref.call(Cart.add, 0)) == 5
-            Cart.takes_s = 11.0
-            await singles.clock.pass_time(30.0)
-            Cart.takes_s = 0.0
+            SavedCart.fails = True
+            await singles.until(lambda: not SavedCart.fails)
             assert await singles.soon(ref.call(Cart.add, 0)) == 5
 
     run(main())
@@ -346,19 +328,6 @@ def test_a_state_that_was_left_does_not_depend_on_neighbours_that_are_deleted(de
     run(main())
 
 
-def test_an_idle_entity_whose_hand_over_hangs_starts_again_from_its_checkpoint() -> None:
-    async def main() -> None:
-        async with Singles("a", Cart) as singles:
-            _, (key,) = carts(singles, 1)
-            ref = cart(singles, "a", key)
-            await singles.soon(ref.call(Cart.add_saved, 5))
-            Cart.takes_s = 1e6
-            await singles.clock.pass_time(10.0)
-            assert await singles.soon(ref.call(Cart.add, 0)) == 5
-
-    run(main())
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("link_drops", [False, True])
 def test_a_long_call_to_one_entity_costs_the_others_no_state(link_drops: bool) -> None:
@@ -415,24 +384,19 @@ def test_an_entity_that_is_called_while_its_partition_moves_continues_from_its_l
     run(main())
 
 
-@pytest.mark.parametrize("takes_s", [0.0, 4.0])
-def test_a_deleted_entity_does_not_come_back_after_a_further_move(takes_s: float) -> None:
-    """Neither if the first owner, which was cut off, still hands over when it is back."""
-
+def test_a_deleted_entity_does_not_come_back_after_a_further_move() -> None:
     async def main() -> None:
         async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             Cart.idle_after_s = None
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             first = singles.owner(part)
-            Cart.takes_s = takes_s
             singles.cut_off(first)
             await singles.until(lambda: singles.owner_or_none(part) not in (None, first))
             second = singles.owner(part)
             third = next(letter for letter in "abc" if letter not in (first, second))
             await singles.soon(cart(singles, second, key).call(Cart.add_saved, 1))
             await singles.soon(cart(singles, second, key).call(Cart.clear))
-            Cart.takes_s = 0.0
             await singles[second].move(part, singles.full(third))
             await singles.until(lambda: singles.owner_or_none(part) == third, step_s=0.02)
             singles.heal(first)
@@ -462,21 +426,6 @@ def test_the_records_of_deleted_entities_are_removed_when_no_older_state_can_com
     run(main())
 
 
-def test_an_idle_entity_that_cannot_be_saved_or_take_over_again_keeps_its_state() -> None:
-    async def main() -> None:
-        async with Singles("a", Cart) as singles:
-            _, (key,) = carts(singles, 1)
-            ref = cart(singles, "a", key)
-            await singles.soon(ref.call(Cart.add_saved, 100))
-            await singles.soon(ref.call(Cart.add, 5))
-            Cart.refuses = 1
-            next_write(singles.stores["a"], ENTITIES, "fails")
-            await singles.until(lambda: not Cart.refuses)
-            assert await singles.soon(ref.call(Cart.add, 0)) == 105
-
-    run(main())
-
-
 def test_an_entity_that_ends_without_a_state_was_used_all_the_same() -> None:
     async def main() -> None:
         async with Singles("abc", Cart) as singles:
@@ -493,28 +442,31 @@ def test_an_entity_that_ends_without_a_state_was_used_all_the_same() -> None:
     run(main())
 
 
-@pytest.mark.parametrize("unsaved", [0, 5])
-def test_a_dropped_state_is_logged_only_if_the_store_never_had_it(
-    caplog: pytest.LogCaptureFixture, unsaved: int
+def test_a_change_that_was_not_acknowledged_is_not_logged_as_dropped(
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     Cart.idle_after_s = None
 
     async def main() -> None:
-        async with Singles("abcd", Cart) as singles:
-            part, (key,) = carts(singles, 1)
-            await singles.soon(cart(singles, "a", key).call(Cart.add, 0))
-            await cut_off(
-                singles, part
-            )  # it stays away, so the next owner leaves even a state that the store has
-            await singles.soon(cart(singles, singles.owner(part), key).call(Cart.add, unsaved))
-            owner = await cut_off(singles, part)
-            await singles.soon(cart(singles, singles.owner(part), key).call(Cart.add_saved, 2))
+        async with Singles("abc", SavedCart) as singles:
+            part = singles["a"].partition_of(SavedCart, "k")
+            await singles.soon(singles["a"].entity(SavedCart, "k").within(60.0).call(Cart.add, 1))
+            owner = singles.owner(part)
+            singles.cut_off(owner)
+            unsaved = asyncio.ensure_future(
+                singles[owner].entity(SavedCart, "k").within(60.0).call(Cart.add, 5)
+            )
+            await singles.clock.pass_time(10.0)
+            ref = singles[other(owner)].entity(SavedCart, "k").within(60.0)
+            assert await singles.soon(ref.call(Cart.add, 2)) == 3
             assert singles[owner].parked() == 1
             await come_back(singles, owner)
-            assert singles[owner].parked() == 0
+            with pytest.raises(CalleeExited):
+                await unsaved
+            assert singles[owner].parked() == 0 and await singles.soon(ref.call(Cart.add, 0)) == 3
 
     run(main())
-    assert ("the state that was left is dropped" in caplog.text) == bool(unsaved)
+    assert "dropped" not in caplog.text
 
 
 @pytest.mark.parametrize("writer", ["the entity", "a late write"])
@@ -562,11 +514,12 @@ def test_a_state_that_could_not_be_saved_outlives_a_failed_start() -> None:
             _, (key,) = carts(singles, 1)
             ref = cart(singles, "a", key)
             await singles.soon(ref.call(Cart.add, 5))
-            Cart.refuses = 2
-            next_write(singles.stores["a"], ENTITIES, "fails")
-            await singles.until(lambda: Cart.refuses == 1)
+            Cart.refuses = 1
+            saves = next_write(singles.stores["a"], ENTITIES, "fails", times=inf)
+            await singles.until(lambda: saves.count > 0)  # it is idle
             with pytest.raises(DoesNotStart):
                 await singles.soon(ref.call(Cart.add, 0))
             assert await singles.soon(ref.call(Cart.add, 0)) == 5
+            saves.end()
 
     run(main())

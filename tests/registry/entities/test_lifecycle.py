@@ -90,10 +90,9 @@ class Awkward(Job):
         if self.name == "early":
             await self.retire()
 
-    async def hand_over(self) -> int:  # type: ignore[override]  # as above
+    async def terminate(self, reason: object) -> None:
         if self.leaves:
             await self.retire()
-        return self.count
 
     def leave_later(self) -> None:
         self.leaves = True
@@ -262,6 +261,7 @@ def test_a_singleton_that_retires_while_its_node_stops_does_nothing_more() -> No
             await sim.run_for(3)
             finishing = asyncio.ensure_future(ref.call(Busy.finish_soon))
             await sim.run_for(0.1)
+            Job.calls.clear()
             stopping = asyncio.ensure_future(sim.stop("n2", drain_s=None))
             await sim.run_for(1)
             with pytest.raises(NoProcess):

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, TypeVar
 
 import pytest
 
-from quorate import CallerError, Durable, Node, ProcessConfig, Singleton
+from quorate import CallerError, DoesNotStart, Durable, Node, ProcessConfig, RemoteError, Singleton
 from quorate.core import Backlog, sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
@@ -133,7 +133,7 @@ def test_beyond_the_limit_of_a_node_the_entities_that_were_used_least_recently_s
 
 
 class Unhurried(Singleton[int]):
-    """Takes `takes_s` seconds to hand over. `stopped` has the names of those that have begun to."""
+    """Takes `takes_s` seconds to stop. `stopped` has the names of those that have begun to."""
 
     stopped: ClassVar[list[object]] = []
     takes_s: ClassVar[float] = 0.0
@@ -141,10 +141,12 @@ class Unhurried(Singleton[int]):
     def take_over(self, state: int | None) -> None:
         self.count = state or 0
 
-    async def hand_over(self) -> int:
+    def hand_over(self) -> int:
+        return self.count
+
+    async def terminate(self, reason: object) -> None:
         self.stopped.append(self.name)
         await asyncio.sleep(self.takes_s)
-        return self.count
 
     def add(self) -> int:
         self.count += 1
@@ -256,42 +258,26 @@ def test_a_partition_does_not_return_to_a_node_that_is_still_parking_it(
     simulate(main)
 
 
-class Plain(Tally):
-    """Its `hand_over` is no `async def`, but does what its key says."""
+class Raising(Tally):
+    """Its `hand_over` raises an error that is no `Exception`, when the count equals its key."""
 
-    calls: ClassVar[list[object]] = []
-
-    def hand_over(self) -> Any:
-        self.calls.append(self.name)
-        match self.name:
-            case "raises":
-                raise CallerError(KeyError())
-            case "returns a coroutine":
-                return asyncio.sleep(0.1, self.count)
-            case "returns a task":
-                return asyncio.create_task(asyncio.sleep(0.1, self.count))
-            case "leaves a task":
-                self.left = asyncio.create_task(self._clean_up())
+    def hand_over(self) -> int:
+        if self.count == self.name:
+            raise CallerError(KeyError())
         return self.count
 
-    async def _clean_up(self) -> None:
-        self.calls.append("a task that was left")
 
-
-def test_a_plain_hand_over_is_called_once_and_its_result_is_saved(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("key", "error"), [(0, DoesNotStart), (1, RemoteError)])
+def test_any_error_of_hand_over_fails_only_its_own_entity(
+    key: int, error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(keys, "PARTITIONS", 1)
-    monkeypatch.setattr(Plain, "calls", [])
-    counts = {"raises": 1, "returns a coroutine": 2, "returns a task": 2, "leaves a task": 2, "returns": 2}
 
     async def main() -> None:
-        async with Simulation(seed=1, nodes=1, exports=[Plain]) as sim:
+        async with Simulation(seed=1, nodes=1, exports=[Raising]) as sim:
             node = await sim.up("n1")
-            for key in counts:
-                await node.entity(Plain, key).within(60).call(Plain.add)
-            await sim.stop("n1", drain_s=None)
-            assert Plain.calls == list(counts)
-            sim.restart("n1")
-            node = await sim.up("n1")
-            assert {key: await node.entity(Plain, key).within(60).call(Plain.add) for key in counts} == counts
+            with pytest.raises(error):
+                await node.entity(Raising, key).within(60).call(Raising.add)
+            assert await node.entity(Raising, "neighbour").within(60).call(Raising.add) == 1
 
     simulate(main)

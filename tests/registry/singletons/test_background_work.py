@@ -23,9 +23,7 @@ class Poller(Singleton[int]):
         self.n = state or 0
         self.task = asyncio.create_task(self.poll())
 
-    async def hand_over(self) -> int:
-        assert self.task.done()
-        await asyncio.gather(asyncio.sleep(0.1), asyncio.sleep(0.1))  # these create more tasks
+    def hand_over(self) -> int:
         return self.n
 
     async def poll(self) -> None:
@@ -68,6 +66,9 @@ class Echo(GenServer):
 
 
 class Busy(Singleton[int]):
+    def take_over(self, state: int | None) -> None:
+        """Checkpoints need this hook."""
+
     async def work(self, node: ProcessNode, far: Ref[Echo]) -> None:
         """Do everything that makes the library work in the background."""
         for number in range(3):
@@ -120,9 +121,6 @@ class Linked(Poller):
             await self.process.tasks.run(self.poll)
         else:
             self.process.spawn_link(self._poll_in_process)
-
-    async def hand_over(self) -> int:
-        return self.n
 
     def reconcile(self, parked: Parked[int]) -> None:
         self.n += parked.state

@@ -9,7 +9,7 @@ from quorate import Node
 from quorate.core import Codec, start_held
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.loop import SimLoop
-from quorate.registry import Name
+from quorate.registry import Name, Parked
 from tests.registry.singletons.test_outages import Plain
 
 COUNT = 400
@@ -22,9 +22,10 @@ def compute(seconds: float) -> None:
 
 
 class Costly(Plain):
-    """Needs some computing to hand its state over."""
+    """Needs some computing to hand its state over, while `cost_s` is set. Only a stop copies and saves that state."""
 
-    cost_s = 0.3
+    copy_every_s = 3600.0
+    cost_s = 0.0
 
     async def nap(self) -> None:
         await asyncio.sleep(2)
@@ -32,6 +33,9 @@ class Costly(Plain):
     def hand_over(self) -> int:
         compute(self.cost_s)
         return self.n
+
+    def reconcile(self, parked: Parked[int]) -> None:
+        self.n += parked.state - (parked.base or 0)
 
 
 class Working(Costly):
@@ -43,14 +47,6 @@ class Working(Costly):
 
 class Entity(Costly):
     """Runs in a partition."""
-
-
-class Waiting(Costly):
-    """Waits for a moment, and computes afterwards."""
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        await asyncio.sleep(0.01)
-        return super().hand_over()
 
 
 async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) -> Counter[int]:
@@ -73,10 +69,13 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) ->
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Costly, Working, Entity])
 @pytest.mark.parametrize("event", ["close", "pause", "pause and close"])
-def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind: type[Costly]) -> None:
+def test_no_state_is_lost_because_it_had_to_wait_for_the_others(
+    event: str, kind: type[Costly], monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with Simulation(nodes=1, exports=[kind]) as sim:
             assert await add_to_all(sim, kind) == {1: COUNT}
+            monkeypatch.setattr(Costly, "cost_s", 0.3)
             if "pause" in event:
                 sim.pause("n1")
                 await sim.run_for(5)
@@ -84,6 +83,8 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind
                 await sim.run_for(1 if "close" in event else 150)
             if "close" in event:
                 await sim.stop("n1", drain_s=None)
+            monkeypatch.setattr(Costly, "cost_s", 0.0)
+            if "close" in event:
                 sim.restart("n1")
                 await sim.up("n1")
             cut_off = COUNT // 5 if "pause" in event else 0  # in a message, so their memory does not count
@@ -95,7 +96,6 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind
 @pytest.mark.parametrize(
     ("kind", "costly"),
     [
-        (Waiting, "hand_over"),
         (Entity, "encoding"),
         *(pytest.param(kind, "hand_over", marks=pytest.mark.long) for kind in (Costly, Working, Entity)),
         pytest.param(Costly, "encoding", marks=pytest.mark.long),
@@ -112,10 +112,6 @@ def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
             compute(0.15)
         return encode(codec, value, *args, **options)
 
-    monkeypatch.setattr(Costly, "cost_s", 0.05 if costly == "hand_over" else 0.0)
-    if costly == "encoding":
-        monkeypatch.setattr(Codec, "encode", encode_slowly)
-
     async def main() -> None:
         async with Simulation(nodes=3, exports=[kind]) as sim:
             for short in sim.names:
@@ -123,28 +119,19 @@ def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
             await sim.run_for(2)
             assert await add_to_all(sim, kind) == {1: COUNT}
             assert sim.node("n2").singletons.running() > COUNT / 5
-            await sim.stop("n2", drain_s=None)
+            with monkeypatch.context() as patch:
+                if costly == "encoding":
+                    patch.setattr(Codec, "encode", encode_slowly)
+                else:
+                    patch.setattr(Costly, "cost_s", 0.05)
+                await sim.stop("n2", drain_s=None)
             assert await add_to_all(sim, kind) == {2: COUNT}
 
     simulate(main)
 
 
-class Yielding(Costly):
-    """Computes in short steps, and lets the loop run in between."""
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        for _ in range(250):
-            compute(0.002)
-            await asyncio.sleep(0)
-        return self.n
-
-
-class YieldingEntity(Yielding):
-    """Runs in a partition."""
-
-
 class Cleaning(Costly):
-    """Needs nearly all of its time to clean up, and then again to hand over."""
+    """Needs nearly all of its time to clean up."""
 
     async def run(self) -> None:
         try:
@@ -152,67 +139,32 @@ class Cleaning(Costly):
         finally:
             await asyncio.sleep(4.5)
 
-    async def hand_over(self) -> int:  # type: ignore[override]
-        await asyncio.sleep(4.5)
-        return self.n
-
 
 class CleaningEntity(Cleaning):
     """Runs in a partition."""
 
 
-class Endless(Costly):
-    """Never stops computing."""
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        while True:
-            compute(0.05)
-            await asyncio.sleep(0)
-
-
-class Polling(Costly):
-    """Asks again and again for something that never comes."""
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        while True:  # noqa: ASYNC110 -- as users write it
-            await asyncio.sleep(0.005)
-
-
-class Impatient(Costly):
-    """Limits its own wait, which is over long before the others have finished computing."""
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        async with asyncio.timeout(1):
-            await asyncio.sleep(0.01)
-        compute(0.005)
-        return self.n
-
-
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("kind", "count", "total"),
-    [
-        (Yielding, 60, 2),
-        (YieldingEntity, 60, 2),
-        (Cleaning, 2, 2),
-        (CleaningEntity, 2, 2),
-        (Impatient, 300, 2),
-        (Endless, 3, 1),
-    ],
-)
-def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
-    kind: type[Costly], count: int, total: int
-) -> None:
+@pytest.mark.parametrize("kind", [Cleaning, CleaningEntity])
+def test_a_state_is_kept_if_its_own_cleanup_stays_within_the_limit(kind: type[Costly]) -> None:
     async def main() -> None:
         async with Simulation(nodes=1, exports=[kind]) as sim:
-            await add_to_all(sim, kind, count)
+            await add_to_all(sim, kind, 2)
             await sim.run_for(10)
             await sim.stop("n1", drain_s=None)
             sim.restart("n1")
             await sim.up("n1")
-            assert await add_to_all(sim, kind, count) == {total: count}
+            assert await add_to_all(sim, kind, 2) == {2: 2}
 
     simulate(main)
+
+
+class Polling(Costly):
+    """When it stops, it asks again and again for something that never comes."""
+
+    async def terminate(self, reason: object) -> None:
+        while True:  # noqa: ASYNC110 -- as users write it
+            await asyncio.sleep(0.005)
 
 
 @pytest.mark.long
@@ -223,67 +175,6 @@ def test_hundreds_of_singletons_that_wait_for_ever_do_not_prolong_each_others_ti
             await sim.run_for(10)
             async with asyncio.timeout(10):
                 await sim.stop("n1", drain_s=None)
-
-    simulate(main)
-
-
-class Slow(Plain):
-    """Needs 10 s to hand over, and keeps nothing."""
-
-    async def put(self, n: int) -> None:
-        await self.checkpoint(n)
-        self.n = n
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        state, self.n = self.n, 0
-        await asyncio.sleep(10 if state else 0)
-        return state
-
-
-@pytest.mark.long
-def test_hand_over_is_not_called_again_if_the_session_ends_during_a_move() -> None:
-    async def main() -> None:
-        async with Simulation(nodes=3, exports=[Slow]) as sim:
-            await sim.run_for(2)
-            owner, other = sim.node("n1"), sim.node("n2")
-            await sim.start("n1", owner.singletons.get(Name(Slow, "x"), pin=owner.name))
-            ref = await sim.start("n2", other.singleton(Name(Slow, "x")))
-            await sim.start("n2", ref.call(Slow.put, 100))
-            await sim.start("n2", other.singletons.move("x", other.name))
-            await sim.run_for(0.5)
-            sim.isolate("n1")
-            await sim.run_for(20)
-            sim.heal()
-            await sim.run_for(30)
-            assert await sim.start("n2", ref.call(Slow.add, 0)) == 100
-
-    simulate(main)
-
-
-class Emptying(Plain):
-    """Keeps nothing of what it hands over."""
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        for _ in range(20):
-            compute(0.1)
-            await asyncio.sleep(0)
-        state, self.n = self.n, 0
-        return state
-
-
-def test_hand_over_is_not_called_again_because_the_loop_is_busy() -> None:
-    async def main() -> None:
-        async with Simulation(nodes=1, exports=[Emptying]) as sim:
-
-            async def add() -> list[int]:
-                refs = [await sim.node("n1").singletons.get(Name(Emptying, i)) for i in range(12)]
-                return [await ref.within(60).call(Emptying.add, 1) for ref in refs]
-
-            await sim.start("n1", add())
-            await sim.stop("n1", drain_s=None)
-            sim.restart("n1")
-            await sim.up("n1")
-            assert await sim.start("n1", add()) == [2] * 12
 
     simulate(main)
 

@@ -5,8 +5,10 @@ from typing import Any
 
 import pytest
 
-from quorate.core import Ref, reentrant, sleep
+from quorate.consensus import Delete
+from quorate.core import Ref, RemoteError, reentrant, sleep
 from quorate.registry import Name, every
+from quorate.registry.records.keys import OWNERS
 from tests.registry.support import Ledger, Singles
 from tests.support import run, turns
 
@@ -55,7 +57,7 @@ def test_no_call_is_lost_if_a_singleton_is_paused_when_its_move_is_called_off(tu
     run(main())
 
 
-def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_leaves_the_memory_to_reconcile() -> None:
+def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_keeps_the_earlier_changes() -> None:
     async def main() -> None:
         async with Singles() as singles:
             ref, _, waiting = await moving(singles)
@@ -66,7 +68,6 @@ def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_leaves_the_memor
             await singles["a"].move("x", singles.full("a"))
             await singles["a"].resume("x")
             assert await singles.soon(ref.within(None).call(Ledger.add, 0)) == 5
-            assert any(what[:2] == ("reconcile", 5) for _, _, what in Ledger.log)
 
     run(main())
 
@@ -100,11 +101,11 @@ def test_a_job_that_calls_its_own_singleton_delays_neither_calls_nor_a_move() ->
 
 
 class Cancelled(Ledger):
-    """Its `hand_over` raises `CancelledError`, as the result of a task that was cancelled does."""
-
-    idle_after_s = 5.0
+    """Below 0, its `hand_over` raises `CancelledError`, as the result of a task that was cancelled does."""
 
     def hand_over(self) -> int:
+        if self.n >= 0:
+            return self.n
         late: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         late.cancel()
         return late.result()
@@ -113,20 +114,18 @@ class Cancelled(Ledger):
 def test_a_hand_over_that_raises_cancelled_error_has_failed_like_any_other() -> None:
     async def main() -> None:
         async with Singles("ab", Cancelled) as singles:
-            ref = await singles["a"].get(Name(Cancelled, "x"), pin=singles.full("a"))
-            await singles.soon(ref.call(Ledger.add, 5))
-            await singles["a"].move("x", singles.full("b"))
-            await singles.runs_on("x", "b")
-            entity = singles["a"].entity(Cancelled, "k").within(None)
-            await singles.soon(entity.call(Ledger.add, 5))
-            await singles.clock.pass_time(20.0)
-            assert await singles.soon(entity.call(Ledger.add, 0)) == 5
+            singleton = await singles["a"].get(Name(Cancelled, "x"), pin=singles.full("a"))
+            for ref in (singleton.within(None), singles["a"].entity(Cancelled, "k").within(None)):
+                await singles.soon(ref.call(Ledger.add, 5))
+                with pytest.raises(RemoteError, match="CancelledError"):
+                    await singles.soon(ref.call(Ledger.add, -10))
+                assert await singles.soon(ref.call(Ledger.add, 0)) == 5
 
     run(main())
 
 
 class Ticks(Ledger):
-    """A callback of the event loop starts a task for it now and then, also after `hand_over`."""
+    """A callback of the event loop starts a task for it now and then, also after the handover."""
 
     acts: list[bool]
     handed: bool
@@ -139,10 +138,6 @@ class Ticks(Ledger):
             self.loop = asyncio.get_running_loop()
             self.loop.call_soon(self.tick)
 
-    def hand_over(self) -> int:
-        type(self).handed = True
-        return super().hand_over()
-
     def tick(self) -> None:
         if not self.over:
             self.count += 1
@@ -154,7 +149,7 @@ class Ticks(Ledger):
         self.acts.append(self.handed)
 
 
-def test_no_task_that_is_started_after_hand_over_runs() -> None:
+def test_no_task_that_is_started_after_the_handover_runs() -> None:
     async def main() -> None:
         Ticks.acts, Ticks.handed = [], False
         async with Singles("ab", Ticks) as singles:
@@ -163,45 +158,15 @@ def test_no_task_that_is_started_after_hand_over_runs() -> None:
             store, txn = singles.stores["a"], singles.stores["a"].txn
 
             async def slow(*args: Any, **kwargs: Any) -> Any:
+                Ticks.handed |= any(isinstance(op, Delete) and op.key.startswith(OWNERS) for op in args[1])
                 await sleep(singles.clock, 0.5)
                 return await txn(*args, **kwargs)
 
             store.txn = slow  # type: ignore[method-assign]
             await singles.soon(singles["a"].pause("x"))
             await singles.until(lambda: not singles.fence("x"))
-            assert Ticks.acts and not any(Ticks.acts)
+            assert Ticks.handed and Ticks.acts and not any(Ticks.acts)
             Ticks.over = True
-
-    run(main())
-
-
-class Slow(Ledger):
-    """Its `hand_over` takes a while, and can be called only once."""
-
-    called = False
-
-    async def hand_over(self) -> int:  # type: ignore[override]
-        if self.called:
-            raise RuntimeError("it has closed everything")
-        self.called = True
-        await sleep(self.node.runtime.clock, 3.0)
-        return self.n
-
-
-def test_a_session_that_ends_during_hand_over_does_not_have_it_called_again() -> None:
-    async def main() -> None:
-        async with Singles("abc", Slow) as singles:
-            ref = await singles["a"].get(Name(Slow, "x"), pin=singles.full("a"))
-            assert await singles.soon(ref.call(Ledger.add, 5)) == 5
-            await singles.clock.pass_time(2.0)
-            await singles["a"].move("x", singles.full("b"))
-            await singles.clock.pass_time(0.2)
-            singles.cut_off("a")
-            await singles.clock.pass_time(30.0)
-            singles.heal("a")
-            await singles.clock.pass_time(30.0)
-            later = await singles["c"].get(Name(Slow, "x"))
-            assert await singles.soon(later.within(None).call(Ledger.add, 0)) == 5
 
     run(main())
 

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.consensus import Delete
 from quorate.core import CallError, Ref
-from quorate.registry import ClaimLost, Name, Singleton
+from quorate.registry import ClaimLost, Name
 from quorate.registry.records.keys import (
     CHECKPOINTS,
     OWNERS,
@@ -30,22 +30,6 @@ from tests.registry.support import (
 from tests.support import run, turns
 
 
-class Careless(Singleton[int]):
-    """A singleton without a `reconcile` of its own."""
-
-    n = 0
-
-    def take_over(self, state: int | None) -> None:
-        self.n = state or 0
-
-    def hand_over(self) -> int:
-        return self.n
-
-    def add(self, by: int) -> int:
-        self.n += by
-        return self.n
-
-
 async def ledger(singles: Singles, letter: str = "a", key: str = "x") -> Ref[Ledger]:
     return await singles[letter].get(Name(Ledger, key))
 
@@ -57,8 +41,8 @@ async def owned(singles: Singles, key: str = "x") -> tuple[str, int]:
 
 
 def effects(fence: int) -> list[Any]:
-    """What one ownership did, except for `hand_over`."""
-    return [what for _, by, what in Ledger.log if by == fence and what[0] != "hand_over"]
+    """What one ownership did."""
+    return [what for _, by, what in Ledger.log if by == fence]
 
 
 def test_a_paused_owner_handles_nothing_on_waking_although_no_callback_has_run() -> None:
@@ -181,9 +165,10 @@ def test_a_state_that_a_new_owner_asks_for_is_parked_before_thousands_of_others(
             store = singles.stores["a"]
             store.session.subscribe(lambda _, opened: opened or singles.receive("a", "x", request))
             store.disconnect()
-            Ledger.log.clear()
+            stopped: list[object] = []
+            monkeypatch.setattr(Ledger, "hand_over", lambda self: stopped.append(self.name) or self.n)
             await singles.until(lambda: singles["a"].parked() == 121)
-            assert [name for name, _, what in Ledger.log if what[0] == "hand_over"].index("x") < 100
+            assert stopped.index("x") < 100
             first = messages.sent(ParkedStateOffer)[0]
             assert first.name == encode_name("x"), "it is answered as soon as the state is parked"
 
@@ -245,8 +230,8 @@ def test_a_checkpoint_of_unknown_outcome_never_replaces_a_later_one() -> None:
     run(main())
 
 
-def test_a_checkpoint_that_arrives_late_is_the_base_of_the_state_that_is_parked() -> None:
-    """The state is parked because a call is cut off. The checkpoint arrives just before the owner gives up its record."""
+def test_a_checkpoint_that_arrives_late_does_not_replace_the_copy_that_is_given_up() -> None:
+    """A pause cuts a call off. The checkpoint arrives just before the owner gives up its record."""
 
     async def main() -> None:
         async with Singles("a") as singles:
@@ -259,9 +244,8 @@ def test_a_checkpoint_that_arrives_late_is_the_base_of_the_state_that_is_parked(
             next_write(store, OWNERS, "succeeds", op=Delete, before=late.arrive)
             await singles["a"].pause("x")
             await singles.until(lambda: not singles.fence("x"), 100.0, 1.0)
-            assert singles["a"].parked() == 1
+            assert singles["a"].parked() == 0
             await singles["a"].resume("x")
-            await singles.until(lambda: singles["a"].parked() == 0)
             assert await singles.soon(ref.call(Ledger.add, 0)) == 6
 
     run(main())
@@ -550,23 +534,23 @@ def test_a_lost_session_is_told_once_for_all_singletons_and_says_that_the_loop_s
 
 
 def test_a_node_that_comes_back_offers_its_states_no_faster_than_they_are_dealt_with(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     shrink(monkeypatch, offers_under_way=3)
     messages = Messages(monkeypatch)
 
     async def main() -> None:
-        async with Singles("abc", Careless) as singles:
+        async with Singles() as singles:
             await singles.clock.pass_time(1.0)  # all nodes publish the export in the store
             keys = [f"k{number}" for number in range(30)]
-            refs = [await singles["a"].get(Name(Careless, key)) for key in keys]
+            refs = [await singles["a"].get(Name(Ledger, key)) for key in keys]
             for ref in refs:
-                await ref.call(Careless.add, 1)
+                await ref.call(Ledger.add, 1)
             parked = sum(singles.owner(key) == "c" for key in keys)
             singles.cut_off("c")
             await singles.until(lambda: all(singles.owner_or_none(key) in ("a", "b") for key in keys))
             for ref in refs:
-                await ref.call(Careless.add, 1)
+                await ref.call(Ledger.add, 1)
             offers = messages.hold(ParkedStateOffer)
             singles.heal("c")
             await singles.until(lambda: bool(offers))
@@ -578,19 +562,18 @@ def test_a_node_that_comes_back_offers_its_states_no_faster_than_they_are_dealt_
             await singles.until(lambda: singles["c"].parked() == 0)
             await singles.clock.pass_time(2.0)
             assert parked > 3
+            assert [await singles.soon(ref.call(Ledger.add, 0)) for ref in refs] == [2] * len(refs)
 
     run(main())
-    assert "dropped the state that" in caplog.text
 
 
 class Unhurried(Ledger):
-    """Hands over when `go` is set."""
+    """Ends when `go` is set."""
 
     go: ClassVar[asyncio.Event]
 
-    async def hand_over(self) -> int:  # type: ignore[override]
+    async def terminate(self, reason: object) -> None:
         await self.go.wait()
-        return self.n
 
 
 def test_a_node_that_has_lost_its_session_takes_no_singletons_before_it_has_stopped_the_old_ones() -> None:

@@ -7,11 +7,11 @@ import pytest
 from quorate.consensus.engines.client import admission
 from quorate.core import GenServer
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry import DrainReport, Name, Singleton, SingletonError
+from quorate.registry import DrainReport, Name, Parked, Singleton, SingletonError
 
 
 class Counter(Singleton[int]):
-    """Takes `slow_s` to hand over."""
+    """Takes `slow_s` to stop its work, which comes before the handover. It replies before its state is saved."""
 
     slow_s = 0.0
 
@@ -21,9 +21,17 @@ class Counter(Singleton[int]):
     def take_over(self, state: int | None) -> None:
         self.count = state or 0
 
-    async def hand_over(self) -> int:
-        await asyncio.sleep(self.slow_s)
+    async def run(self) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(self.slow_s)
+
+    def hand_over(self) -> int:
         return self.count
+
+    def reconcile(self, parked: Parked[int]) -> None:
+        self.count += parked.state - (parked.base or 0)
 
     def increment(self) -> int:
         self.count += 1

@@ -28,7 +28,7 @@ State = dict[str, Any]
 
 
 class Tally(Singleton[State]):
-    """Counts marks, in memory only. `padding` makes its state large."""
+    """Counts marks. `padding` makes its state large."""
 
     stuck_on = ""
 
@@ -78,6 +78,12 @@ class Stumbling(Tally):
 TALLY = Name(Tally, "tally")
 
 
+@pytest.fixture
+def unsaved(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The state is not saved in the background, and may be too large for the store."""
+    monkeypatch.setattr(Tally, "copy_every_s", 3600.0)
+
+
 async def begun(sim: Simulation, on: str) -> Ref[Tally]:
     await sim.run_for(2)
     return await sim.node("n1").singletons.get(TALLY, pin=sim.full(on))
@@ -109,6 +115,7 @@ async def settled(sim: Simulation) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ["cut off", "paused"])
+@pytest.mark.usefixtures("unsaved")
 def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(fault: str) -> None:
     """The store has recorded that the state arrived, so the old owner deletes it. The new owner does not know that
     yet.
@@ -183,6 +190,7 @@ def test_the_history_does_not_grow_when_owners_leave_nothing() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("unsaved")
 def test_a_state_that_is_being_saved_while_the_session_ends_is_not_forgotten() -> None:
     """The process is dead, and its state not parked yet. The node must not say that it has none."""
 
@@ -212,6 +220,7 @@ def test_a_state_that_is_being_saved_while_the_session_ends_is_not_forgotten() -
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("unsaved")
 def test_a_state_that_only_its_new_owner_has_is_not_given_up() -> None:
     """The first start of the new owner fails. Meanwhile, the old one starts again, with nothing on its disk."""
 
@@ -400,12 +409,13 @@ def test_a_busy_owner_does_not_hold_up_what_is_offered_to_others(monkeypatch: py
 
 
 @pytest.mark.long
-def test_what_is_in_a_checkpoint_of_reconcile_is_not_offered_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_merge_that_fails_after_its_checkpoint_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
     reconcile = Tally.reconcile
 
     async def dies(tally: Tally, parked: Parked[State]) -> None:
         await reconcile(tally, parked)
         await tally.checkpoint(tally.hand_over())
+        monkeypatch.setattr(Tally, "reconcile", reconcile)
         raise RuntimeError("the last line of reconcile fails")
 
     monkeypatch.setattr(Tally, "reconcile", dies)
@@ -420,7 +430,7 @@ def test_what_is_in_a_checkpoint_of_reconcile_is_not_offered_again(monkeypatch: 
             sim.heal()
             await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1, "b": 1}
-            assert parked(sim) == [0, 0, 0]
+            assert parked(sim) == [0, 0, 0] and Tally.reconcile is reconcile
 
     simulate(main)
 

@@ -90,7 +90,7 @@ def test_under_load_from_three_nodes_a_move_loses_nothing_repeats_nothing_and_ke
             tags = [what[2] for _, _, what in Ledger.log if what[0] == "add" and what[2]]
             for letter in "abc":
                 assert [n for who, n in tags if who == letter] == list(range(1, sent[letter] + 1))
-            assert sum(1 for _, _, what in Ledger.log if what[0] == "hand_over") >= 5
+            assert sum(1 for _, _, what in Ledger.log if what[0] == "take_over") >= 6
 
     run(main())
 
@@ -236,30 +236,6 @@ def test_a_commit_of_unknown_outcome_ends_with_one_owner_who_has_the_state(lost:
     run(main())
 
 
-def test_a_state_that_cannot_be_encoded_stays_where_it_is() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            for letter in "abc":
-                singles.nodes[letter].exports.export(Rooted)
-            ref = await singles["a"].get(Name(Rooted, "rooted"))
-            await ref.call(Rooted.add, 5)
-            source, fence = await ref.call(Rooted.where)
-            await singles.soon(singles["a"].move("rooted", singles.full(others(singles, source)[0])))
-            await singles.clock.pass_time(3.0)
-            assert await ref.call(Rooted.add, 1) == 6
-            assert (singles.owner("rooted"), singles.fence("rooted")) == (source, fence)
-
-    run(main())
-
-
-class Rooted(Ledger):
-    def take_over(self, state: Any) -> None:
-        self.n = state[0] if state else 0
-
-    def hand_over(self) -> Any:
-        return (self.n, object())
-
-
 def test_a_drained_node_hands_everything_over_and_says_so() -> None:
     async def main() -> None:
         Ledger.log.clear()
@@ -402,7 +378,7 @@ def test_a_drain_does_not_wait_when_no_other_node_can_take_anything() -> None:
     run(main())
 
 
-@pytest.mark.parametrize("where", ["take_over", "a handler", "hand_over"])
+@pytest.mark.parametrize("where", ["take_over", "a handler", "terminate"])
 def test_a_drain_takes_no_longer_than_it_may_when_a_singleton_hangs(where: str) -> None:
     class Hanging(Singleton[int]):
         async def take_over(self, state: int | None) -> None:
@@ -412,10 +388,12 @@ def test_a_drain_takes_no_longer_than_it_may_when_a_singleton_hangs(where: str) 
         async def work(self) -> None:
             await asyncio.Event().wait()
 
-        async def hand_over(self) -> int:
-            if where == "hand_over":
-                await asyncio.Event().wait()
+        def hand_over(self) -> int:
             return 0
+
+        async def terminate(self, reason: object) -> None:
+            if where == "terminate":
+                await asyncio.Event().wait()
 
     async def main() -> None:
         async with Singles("ab") as singles:
@@ -426,7 +404,7 @@ def test_a_drain_takes_no_longer_than_it_may_when_a_singleton_hangs(where: str) 
                 ref.cast(Hanging.work)
             await singles.clock.pass_time(1.0)
             draining = asyncio.ensure_future(singles["a"].drain(30.0))
-            await singles.until(draining.done, 30.0)
+            await singles.until(draining.done, 30.05)  # the steps of the clock are rounded
             assert singles.owner_or_none("x") != "a"
 
     run(main())

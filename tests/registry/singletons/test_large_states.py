@@ -37,6 +37,8 @@ State = tuple[int, bytes]
 
 
 class Heavy(Singleton[State]):
+    copy_every_s = 3600.0
+
     def take_over(self, state: State | None) -> None:
         self.n, self.filler = state or (0, b"")
 

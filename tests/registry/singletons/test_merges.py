@@ -41,11 +41,19 @@ async def two_checkpoints(cluster: Singles, kind: type[Saving]) -> Write:
     return first
 
 
-async def merged_on_b(cluster: Singles) -> None:
-    """The node a comes back, and the owner merges its state."""
+async def merged_on_b(cluster: Singles, after: Write | None = None) -> None:
+    """The node a comes back, and the owner merges its state, but only `after` a write that hangs."""
+
+    def has_merged() -> bool:
+        return any(what[0] == "reconcile" for _, _, what in Ledger.log)
+
     Ledger.log.clear()
     cluster.heal("a")
-    await cluster.until(lambda: any(what[0] == "reconcile" for _, _, what in Ledger.log))
+    if after is not None:
+        await cluster.clock.pass_time(3.0, 30)
+        assert not has_merged()
+        after.end()
+    await cluster.until(has_merged)
 
 
 def test_two_owners_that_made_no_checkpoint_lose_nothing_by_merging_the_same_state() -> None:
@@ -94,9 +102,7 @@ def test_an_earlier_checkpoint_does_not_count_as_containing_a_merge(earlier: str
                 assert await ref.call(Ledger.try_to_save) == "unknown"
                 await merged_on_b(cluster)
             else:
-                first = await two_checkpoints(cluster, CautiousSaving)
-                await merged_on_b(cluster)
-                first.end()
+                await merged_on_b(cluster, after=await two_checkpoints(cluster, CautiousSaving))
             await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             await cluster.runs_on("x", "b")
             assert of_merge.count == 1 and await add(cluster, CautiousSaving, 0) == 105

@@ -105,10 +105,11 @@ def test_an_unused_owner_that_stops_without_the_store_leaves_nothing_in_the_way_
     None
 ):
     async def main() -> None:
-        async with singles(Plain) as cluster:
-            await cluster["c"].get(Name(Plain, "x"), pin=cluster.full("a"))
+        Ledger.log.clear()
+        async with singles() as cluster:
+            await cluster["c"].get(Name(Ledger, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
-            assert await add(cluster, Plain, 5) == 5
+            assert await add(cluster, Ledger, 5) == 5
             cluster.cut_off("a")
             await cluster.until(lambda: cluster.owner_or_none("x") in ("b", "c"))
             unused = cluster.owner("x")
@@ -121,12 +122,14 @@ def test_an_unused_owner_that_stops_without_the_store_leaves_nothing_in_the_way_
             cluster.heal("a")
             await cluster.until(lambda: cluster["a"].parked() == 0)
             await cluster.runs_on("x", cluster.owner("x"))
-            assert await add(cluster, Plain, 0) == 5
+            assert await add(cluster, Ledger, 0) == 5
+            assert not any(what[0] == "reconcile" for _, _, what in Ledger.log)
 
     run(main())
 
 
-def test_a_merge_counts_once_however_late_its_checkpoint_arrives() -> None:
+@pytest.mark.parametrize("before_the_repeat", [True, False])
+def test_a_merge_counts_once_however_late_its_checkpoint_arrives(before_the_repeat: bool) -> None:
     async def main() -> None:
         async with singles(Cautious) as cluster:
             await cluster["c"].get(Name(Cautious, "x"))
@@ -137,15 +140,13 @@ def test_a_merge_counts_once_however_late_its_checkpoint_arrives() -> None:
             await cluster.until(lambda: cluster.owner_or_none("x") not in (first, None))
             assert await add(cluster, Cautious, 1) == 1
             store = cluster.stores[cluster.owner("x")]
-            late, arrived = next_write(store, CHECKPOINTS, "is lost", only=of_state(6)), list[Any]()
-
-            async def arrive() -> None:
-                arrived.append(await late.arrive())
-
-            next_write(store, OWNERS, "succeeds", op=Delete, before=arrive)
+            late = next_write(store, CHECKPOINTS, "is lost", only=of_state(6))
             cluster.heal(first)
-            await cluster.until(lambda: arrived != [] and cluster[first].parked() == 0)
-            assert arrived[0].succeeded
+            await cluster.until(lambda: late.count == 1, step_s=0.01)
+            if not before_the_repeat:
+                await cluster.until(lambda: cluster[first].parked() == 0)
+            assert (await late.arrive()).succeeded == before_the_repeat
+            await cluster.until(lambda: cluster[first].parked() == 0)
             assert await add(cluster, Cautious, 0) == 6
 
     run(main(), allow_unhandled=True)
@@ -275,7 +276,7 @@ def test_a_state_that_two_owners_have_merged_counts_once(
     assert "not known what they have in common" not in caplog.text
 
 
-class Worker(Plain):
+class Worker(Ledger):
     """Counts in a task that ends. What `take_over` itself does in a task is no use of the singleton."""
 
     works: ClassVar[bool] = False
@@ -294,6 +295,7 @@ class Worker(Plain):
 @pytest.mark.parametrize("works", [True, False])
 def test_what_a_singleton_has_done_in_a_task_that_has_ended_counts(works: bool) -> None:
     async def main() -> None:
+        Ledger.log.clear()
         async with singles(Worker) as cluster:
             await cluster["c"].get(Name(Worker, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
@@ -311,7 +313,8 @@ def test_what_a_singleton_has_done_in_a_task_that_has_ended_counts(works: bool) 
             cluster.heal("a")
             await cluster.until(lambda: cluster["a"].parked() == 0)
             await cluster.runs_on("x", cluster.owner("x"))
-            assert await add(cluster, Worker, 0) == (100 if works else 5), "it merges nothing"
+            assert await add(cluster, Worker, 0) == (105 if works else 5)
+            assert any(what[0] == "reconcile" for _, _, what in Ledger.log) == works
 
     run(main())
 

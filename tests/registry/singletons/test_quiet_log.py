@@ -59,13 +59,12 @@ async def happen(event: str, sim: Simulation, refs: list[quorate.Ref[Counter]]) 
 
 EVENTS = [
     (Counter, "take_over", "did not start"),
-    (Counter, "hand_over", "hand_over of the singleton"),
+    (Counter, "hand_over", "crashed"),
     (Counter, "hang", "in progress after"),
     (Counter, "crash", "crashed"),
     (Counter, "close", "were not sent"),
     (Partitioned, "take_over", "did not start"),
-    (Partitioned, "hand_over", "is lost"),
-    (Partitioned, "cut", "was used since"),
+    (Partitioned, "hand_over", "crashed"),
     (None, "take_over", "does not start"),
 ]
 

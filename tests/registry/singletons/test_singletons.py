@@ -301,6 +301,9 @@ def test_a_singleton_that_never_starts_logs_one_traceback_and_then_ever_fewer_li
 
 def test_a_checkpoint_that_cannot_be_encoded_says_that_nothing_was_stored() -> None:
     class Odd(Singleton[object]):
+        def take_over(self, state: object) -> None:
+            """Checkpoints need this hook."""
+
         async def save(self) -> str:
             with pytest.raises(EncodeError) as raised:
                 await self.checkpoint(object())

@@ -94,7 +94,7 @@ class History:
 
     def check(self) -> None:
         """Nothing is handled twice or out of order, and no lower fence acts after a higher one."""
-        acts = [(fence, what) for _, fence, what in Ledger.log if what[0] != "hand_over"]
+        acts = [(fence, what) for _, fence, what in Ledger.log]
         fences = [fence for fence, _ in acts]
         assert fences == sorted(fences)
         tags = [what[2] for _, what in acts if what[0] == "add" and what[2]]

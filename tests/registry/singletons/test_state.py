@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import pytest
 
@@ -30,6 +30,7 @@ class Books:
 class Ledger(Singleton[Books]):
     """State moves by `hand_over` and `take_over`; nothing is checkpointed unless asked for."""
 
+    copy_every_s = 3600.0
     fails_on: ClassVar[list[str]] = []
     offered: ClassVar[list[Parked[Books]]] = []
     starts: ClassVar[int] = 0
@@ -275,11 +276,16 @@ def test_a_node_that_has_stopped_is_not_needed_when_the_next_owner_fails_to_star
 
 
 class Ids(Singleton[list[int]]):
+    copy_every_s = 3600.0
+
     def take_over(self, state: list[int] | None) -> None:
         self.ids = state or []
 
     def hand_over(self) -> list[int]:
         return self.ids
+
+    def reconcile(self, parked: Parked[list[int]]) -> None:
+        self.ids += parked.state
 
     def fill(self, count: int) -> None:
         self.ids = list(range(count))
@@ -313,26 +319,6 @@ def test_the_types_of_a_declared_state_are_exported_with_its_class() -> None:
             assert (await ref.within(20).call(Ledger.read))[0] == 100
 
     simulate(main)
-
-
-class Careless(Ledger):
-    def hand_over(self) -> Any:
-        return object(), self.books
-
-
-def test_a_state_that_cannot_be_encoded_is_told_in_full_when_it_is_lost(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    async def main() -> None:
-        async with Simulation(seed=3, nodes=3, exports=[Careless]) as sim:
-            await sim.run_for(2)
-            ref = await sim.node("n1").singletons.get(Name(Careless, "careless"), pin=sim.full("n2"))
-            await ref.call(Careless.post, 4321)
-            await sim.stop("n2", drain_s=1)
-
-    simulate(main)
-    told = [record.getMessage() for record in caplog.records if "is lost" in record.getMessage()]
-    assert len(told) == 1 and "'careless'" in told[0] and "balance=4321" in told[0]
 
 
 @pytest.mark.long

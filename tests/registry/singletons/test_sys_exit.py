@@ -32,10 +32,13 @@ def leaving_once(place, asynchronous, left):
         return awaiting if asynchronous else lambda self, *_: at(here)
 
     class Script(Singleton[None], name="script"):
-        take_over, hand_over, terminate = hook("take_over"), hook("hand_over"), hook("terminate")
+        take_over, terminate = hook("take_over"), hook("terminate")
 
         def __init__(self):
             at("__init__")
+
+        def hand_over(self):
+            at("hand_over")
 
         def exit_at(self, here):
             return later(here) if asynchronous else at(here)
