@@ -18,9 +18,7 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("folder", ["club/large disk", "club/large ledger", "club/large deposits"])
-def test_a_state_that_is_too_large_for_a_checkpoint_is_merged_once(seventh, folder, monkeypatch):
-    monkeypatch.setattr(Guests, "copy_every_s", 5)
-
+def test_a_state_that_is_too_large_for_a_checkpoint_is_merged_once(seventh, folder):
     async def check(sim, objects):
         await sim.run_for(30)
         for kind, key, _ in objects:
