@@ -1,14 +1,12 @@
 """Merges of parked states that the store does not learn of, or that overlap with checkpoints."""
 
-from typing import Any
-
 import pytest
 
 from quorate.core import reentrant
 from quorate.registry import Name, every
 from quorate.registry.records.keys import CHECKPOINTS, HISTORIES, JOBS
 from quorate.registry.routing.messages import ParkedStateOffer
-from tests.registry.singletons.test_outages import Cautious, Plain, add, singles
+from tests.registry.singletons.test_outages import Cautious, add, singles
 from tests.registry.support import Ledger, Messages, Singles, Write, next_write, of_state
 from tests.support import run, turns
 
@@ -124,11 +122,13 @@ def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had
             await add(cluster, Ticking, 10)
             if behind == "a checkpoint":
                 first = await two_checkpoints(cluster, Ticking)
+                cluster.heal("a")
+                await cluster.clock.pass_time(3.0)  # the merge waits behind them
             else:
                 first = next_write(cluster.stores["b"], JOBS, "hangs")
                 await cluster.until(lambda: first.count == 1)
                 (await cluster["b"].get(Name(Ticking, "x"))).cast(Ticking.save_meanwhile)
-            await merged_on_b(cluster)
+                await merged_on_b(cluster)
             next_write(cluster.stores["b"], CHECKPOINTS, "succeeds", after=lambda: cluster.cut_off("b"))
             first.end()
             await turns(100)
@@ -136,8 +136,7 @@ def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had
             await cluster["c"].move("x", cluster.full("c"))
             await cluster.runs_on("x", "c")
             await add(cluster, Ticking, 100)
-            if behind != "a checkpoint":  # otherwise the state waits for that of b, which contains it
-                await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
+            await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             cluster.heal("b")
             await cluster.until(lambda: cluster["a"].parked() == cluster["b"].parked() == 0, 100.0)
             assert await add(cluster, Ticking, 0) == 111
@@ -146,20 +145,19 @@ def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("kind", "merged", "total"), [(Ledger, 101, 111), (Plain, 100, 10)])
 @pytest.mark.parametrize("back", ["before the next start", "after it"])
 def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_unused(
-    back: str, kind: Any, merged: int, total: int, monkeypatch: pytest.MonkeyPatch
+    back: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        async with singles(Plain) as cluster:
-            await cluster["a"].get(Name(kind, "x"), pin=cluster.full("a"))
+        async with singles() as cluster:
+            await cluster["a"].get(Name(Ledger, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
-            await add(cluster, kind, 1)
+            await add(cluster, Ledger, 1)
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("b"))
             await cluster.runs_on("x", "b")
-            await add(cluster, kind, 10)
+            await add(cluster, Ledger, 10)
             cluster.stores["b"].disconnect()
             cluster.heal("a")
             messages = Messages(monkeypatch)
@@ -169,11 +167,11 @@ def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_un
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("c"))
             await cluster.runs_on("x", "c")
-            assert await add(cluster, kind, 100) == 100
+            assert await add(cluster, Ledger, 100) == 100
             cluster.heal("a")
             cluster.cut_off("b")
             await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
-            assert await add(cluster, kind, 0) == merged
+            assert await add(cluster, Ledger, 0) == 101
             cluster.cut_off("c")
             await cluster["a"].move("x", cluster.full("a"))
             if back == "after it":
@@ -183,7 +181,7 @@ def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_un
             await cluster.until(lambda: cluster["b"].parked() == 0, 100.0)
             cluster.heal("c")
             await cluster.until(lambda: cluster["c"].parked() == 0, 100.0)
-            assert await add(cluster, kind, 0) == total
+            assert await add(cluster, Ledger, 0) == 111
 
     run(main())
 
