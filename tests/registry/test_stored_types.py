@@ -62,7 +62,8 @@ class Cart(Runs, quorate.Durable):
 
 
 class Checkpointed(Runs, quorate.Singleton):
-    pass
+    def take_over(self, state):
+        """Checkpoints need this hook."""
 
 
 class Modelled(Runs, quorate.Durable[Loose]):

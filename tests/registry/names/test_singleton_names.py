@@ -306,11 +306,11 @@ async def test_a_pause_logs_that_it_cancels_a_message(
     node = sim.node("n1")
     await node.singletons.create(Name(kind, "room"), Lot("vase"))
     room = await node.singleton(Name(kind, "room"))
-    await room.call(Room.add, ", unsaved")
+    await room.call(Room.add, ", sold")
     room.cast(Hanging.hang)
     await sim.run_for(1)
     await node.singletons.pause("room")
     await sim.run_for(35)
     await node.singletons.resume("room")
-    assert await room.call(Room.add) == "vase"
+    assert await room.call(Room.add) == "vase, sold"
     assert "still has calls in progress" in caplog.text

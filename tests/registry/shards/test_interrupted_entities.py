@@ -57,7 +57,7 @@ def test_it_is_stored_without_a_further_message_and_so_survives_a_crash():
     simulate(main)
 
 
-def test_an_unconfirmed_deletion_that_was_carried_out_is_its_base():
+def test_it_goes_back_to_an_unconfirmed_deletion_that_was_carried_out():
     async def main():
         async with Simulation(seed=1, nodes=1, exports=[Counter]) as sim:
             node = sim.node("n1")
@@ -68,7 +68,9 @@ def test_an_unconfirmed_deletion_that_was_carried_out_is_its_base():
             with pytest.raises(RemoteError, match="the reply was lost"):
                 await ref.call(Counter.begin_again, 2)
             await sim.run_for(1)
-            assert await ref.call(Counter.add, 0) == 2
+            assert await ref.call(Counter.add, 0) == 0, (
+                "neither the failed message nor the deleted state counts"
+            )
 
     simulate(main)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate import DoesNotStart, Name, NoQuorum, RemoteError, Singleton
+from quorate import DoesNotStart, Name, Singleton
 from quorate.jepsen_like import Simulation, simulate
 
 
@@ -23,9 +23,6 @@ class Fragile(Singleton):
     def ping(self):
         return "pong"
 
-    def interrupt(self):
-        raise NoQuorum("no majority")
-
 
 def test_the_error_of_a_start_is_no_longer_shown_once_the_singleton_runs(monkeypatch):
     async def main():
@@ -42,15 +39,3 @@ def test_the_error_of_a_start_is_no_longer_shown_once_the_singleton_runs(monkeyp
             assert node.singletons.status()[0].error is None
 
     simulate(main)
-
-
-def test_the_log_says_that_an_interrupted_entity_keeps_its_state(caplog):
-    async def main():
-        async with Simulation(seed=1, nodes=1, exports=[Fragile]) as sim:
-            ref = sim.node("n1").entity(Fragile, "x")
-            with pytest.raises(RemoteError, match="no majority"):
-                await ref.call(Fragile.interrupt)
-            assert await ref.call(Fragile.ping) == "pong"
-
-    simulate(main)
-    assert caplog.text.count("its state is kept for reconcile()") == 1

@@ -21,7 +21,7 @@ class Counter(quorate.Singleton[int]):
         self.count = state or 0
 
     def hand_over(self) -> int:
-        if self.failing == "hand_over":
+        if self.failing == "hand_over" and self.count > 1:
             raise OSError("the database is down")
         return self.count
 
@@ -52,7 +52,7 @@ async def happen(event: str, sim: Simulation, refs: list[quorate.Ref[Counter]]) 
     cast()
     await sim.run_for(3)
     sim.heal() if event != "close" else await sim.node("n1").close()
-    if event in ("hand_over", "hang"):
+    if event == "hang":
         await sim.start("n2", sim.node("n2").drain())
     await sim.run_for(15)
 

@@ -400,6 +400,7 @@ def test_an_owner_that_works_by_itself_reconciles_and_loses_nothing() -> None:
 
 class Grim(Ledger):
     def reconcile(self, parked: Parked[Books]) -> None:
+        self.offered.append(parked)
         raise ValueError("a balance cannot be merged")
 
 
@@ -427,7 +428,8 @@ def test_a_state_that_reconcile_refuses_is_set_aside_after_some_tries(
                 except QuorateError:
                     await sim.run_for(0.1)
                 await sim.run_for(1.0)
-            assert Ledger.starts == 10  # before and after each of the five tries
+            assert len(Ledger.offered) == 5
+            assert Ledger.starts == 6  # after each try, and after the move back
             assert sim.node("n3").singletons.parked() == 0
 
     simulate(main)
