@@ -98,6 +98,9 @@ class Run:
         self.has_lease = True
         self.has_failed = False  # `run` has, and the process does not know yet
         self.has_merged = self.is_held = self.is_marked = self.is_planned = self.is_watched = False
+        self.is_recorded = (
+            False  # the merge, by a write to the store; a large state goes only to the node's disk
+        )
         self.before_merge: Encoded | None = None  # the copy, from the beginning of `reconcile`
         self.unanswered: list[str] = []
         self.promised: frozenset[str] = frozenset()  # what must outlast the object
@@ -163,6 +166,7 @@ class Run:
         if outcome != "lost":
             assert self.stored.changes - {"given"} <= data.changes, "an older state replaces a newer one"
             self.stored = data
+            self.is_recorded |= self.is_held and PADDING not in data.changes
         if outcome != "confirmed":
             raise OutcomeUnknown("no reply")
 
@@ -273,8 +277,7 @@ class Run:
         self.copy.renew(True)
 
     def _store_knows_of_merge(self) -> bool:
-        """A large state is saved only on the node's disk."""
-        return self.is_marked or (PARKED in self.stored.changes and PADDING not in self.stored.changes)
+        return self.is_marked or self.is_recorded
 
     async def _reconcile(self) -> None:
         self.before_merge = self.copy.data

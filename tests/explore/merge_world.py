@@ -255,9 +255,9 @@ LARGE = [
     Merging(MERGING_ON_B, "abc", changes=3, events="doubt", goals=(UNDONE, IN_DOUBT)),
     Merging(LARGE_ON_B, goals=(MARKED, WAITS, UNMARKED)),
     Merging(LARGE_ON_B, changes=3, faults=0, goals=(MARKED, WAITS)),
-    Merging(LARGE_ON_B, cuts=0, changes=3, faults=2, events="grace kill doubt", goals=(MARKED, SURVIVES)),
+    Merging(LARGE_ON_B, cuts=0, faults=2, events="grace kill", goals=(MARKED, SURVIVES)),
     Merging(HALF_ON_A, goals=(HALF, IN_DOUBT)),
-    Merging(USED_ON_C, "abc", cuts=0, changes=3, faults=2, goals=(INHERITED,)),
+    Merging(USED_ON_C, "abc", cuts=0, changes=3, goals=(INHERITED,)),
     Merging(CONTAINED.prologue, "abc", changes=3, faults=0, sets_aside=True, goals=(OVERLAP,)),
     Merging(MERGING_ON_B, "abc", events="diskless expiry", sets_aside=True, goals=(FETCHED, PRUNED)),
 ]

@@ -394,7 +394,7 @@ ANSWERS = (
         "servers/server_cell.py",
         "        if outcome.after_exit or outcome.crashed:\n            self._spoil_copy()\n",
         "",
-        first="../contract/test_copy.py::test_a_failed_message_changes_nothing_and_takes_nothing_along[bug]",
+        first="../contract/test_copy.py::test_a_failed_message_changes_nothing_and_takes_nothing_along[raft-bug]",
     ),
     Mutant(
         "a reply that changes while it waits for its copy",
@@ -408,7 +408,7 @@ ANSWERS = (
         "servers/server_cell.py",
         "if self.gate is None or (verdict := self.gate.check()) is True:",
         "if self.gate is None or isinstance(verdict := self.gate.check(), bool):",
-        first="../contract/test_copy.py::test_no_reply_leaves_after_the_lease",
+        first="../contract/test_copy.py::test_no_reply_leaves_after_the_lease[raft-0-store]",
     ),
 )
 

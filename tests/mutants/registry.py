@@ -463,7 +463,7 @@ MUTANTS = (
         "singletons/shards/copy.py",
         "_Waiting(answer, self._replies_wait)",
         "_Waiting(answer, False)",
-        first="../contract/test_copy.py::test_without_reconcile_each_kind_of_reply_survives_a_kill[add]",
+        first="../contract/test_copy.py::test_without_reconcile_each_kind_of_reply_survives_a_kill[raft-add]",
     ),
     Mutant(
         "a copy that replaces the state of a checkpoint",
