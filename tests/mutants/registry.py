@@ -463,7 +463,7 @@ MUTANTS = (
         "singletons/shards/copy.py",
         "_Waiting(answer, self._replies_wait)",
         "_Waiting(answer, False)",
-        first="../contract/test_copy.py::test_without_reconcile_each_kind_of_reply_survives_a_kill[raft-add]",
+        first="../explore/test_copy_world.py::test_a_copy_keeps_its_rules[saves]",
     ),
     Mutant(
         "a copy that replaces the state of a checkpoint",
