@@ -95,11 +95,15 @@ class Tally(Drawn):
     def upgrade(self, old: Versioned[Counted]) -> Counted:
         return old.state
 
-    def report_stop(self, reason: object) -> None:
+    def report_stop(self, reason: object, *, is_deleted: bool) -> None:
         """Its process has ended. Only `TallyObserver` can know that, because a class need not have `terminate`."""
         if not self._session:
             return
-        cause = self._cause or self._cause_of_stop() or ("store" if isinstance(reason, StoreError) else None)
+        cause = self._cause or self._cause_of_stop()
+        if cause is None and is_deleted:
+            cause = "deletion"
+        elif cause is None and isinstance(reason, StoreError):
+            cause = "store"
         self._tell("handed over", ids=self._ids[:], cause=cause)
         if cause == "lease":
             self.around.cut_off[self.name] = self.pid.node
@@ -322,7 +326,7 @@ class TallyObserver(ShardObserver):
     def stops(self, one: Activation, reason: object) -> None:
         super().stops(one, reason)
         if isinstance(one.server, Tally):
-            one.server.report_stop(reason)
+            one.server.report_stop(reason, is_deleted=one.is_deleted)
 
 
 def tally_class(shape: Shape, name: str, around: Surroundings, *, state_version: int = 0) -> type[Tally]:
