@@ -6,17 +6,22 @@ message in progress answers its own caller. So the cell asks for the copies. It 
 
 from typing import Protocol
 
+from quorate.core.scheduling.task_driver import Follower
+
 from .screens import Answer
 
 
-class Copier(Protocol):
-    """See `ProcessControl.copier`. None of the methods raises."""
+class Copier(Follower, Protocol):
+    """See `ProcessControl.copier`. It follows the steps of each message that is not reentrant. None of the methods raises."""
 
     has_work: bool
     """Whether other code than a message may have changed the state since the last copy."""
 
     def before_message(self) -> None:
         """A message is about to begin, and the copier `has_work`."""
+
+    def before_exit(self) -> None:
+        """The next `renew` is the last, because its message ends the server."""
 
     def renew(self, is_whole: bool) -> bool:
         """A message has ended, or an answer is about to leave. Returns whether it may. Otherwise, pass it to `hold` next."""

@@ -195,6 +195,7 @@ class InlineServerCell(ServerCell):
         chain = current_call_chain()
         self._call_context = handling = CallContext((*chain, self.pid) if chain else (self.pid,))
         self.driver = driver = kernel.task_cache.of(self)
+        driver.follower = follower = None if self.control is None else self.control.copier
         if scheduler.depth >= DEPTH_LIMIT:
             return self._begin_later(handling, steps, name, args, kwargs)
         awaited: Any = None
@@ -227,6 +228,8 @@ class InlineServerCell(ServerCell):
                 return self._failed_inline(closed, name, args, kwargs)
             return self._answered_inline(result, name, args, kwargs)
         driver.go_on(awaited)
+        if follower is not None:
+            follower.after_step()
         request = self._inline_request(name, args, kwargs)
         request.chain = chain
         caller = request.caller

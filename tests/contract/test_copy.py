@@ -58,6 +58,10 @@ class Saves(quorate.Singleton[dict]):
                 await asyncio.sleep(1)
         raise quorate.Exit("normal") if how == "exit" else ValueError(how)
 
+    async def only_fail(self, after_s):
+        await asyncio.sleep(after_s)
+        raise ValueError
+
     @quorate.raises(ValueError)
     def refuse(self):
         self.add()
@@ -186,10 +190,12 @@ async def test_without_reconcile_each_kind_of_reply_survives_a_kill(stage, metho
         with contextlib.suppress(ValueError):
             await stage.call(one, method)
 
+    await stage.tell("read")
     with stage.slow_writes(0.2):
         await stage.each(ask)
+        await stage.each(ask)  # its write could not begin before the first has ended
         await kill(stage)
-    assert await stage.ask("read") == stage.all_are({"n": 1})
+    assert await stage.ask("read") == stage.all_are({"n": 2})
 
 
 @on_stage(Saves)
@@ -330,7 +336,12 @@ async def test_a_reentrant_call_that_ends_inside_a_failing_message_is_undone_wit
     assert await stage.ask("read") == stage.all_are({})
 
 
-@on_stage(Saves, Merges)
+class Idles(Merges):
+    async def run(self):
+        await asyncio.Event().wait()
+
+
+@on_stage(Saves, Idles)
 async def test_a_stream_that_is_closed_between_two_changes_keeps_both(stage):
     async def first_pair(one):
         async with contextlib.aclosing((await stage.ref(one)).stream(one.cls.pairs)) as pairs:
@@ -384,7 +395,120 @@ async def test_a_state_shares_nothing_with_its_copy(stage):
     assert await stage.ask("read") == stage.all_are({"n": 1})
 
 
+class Works(Merges):
+    """Its `run` counts, and makes a checkpoint of its memory under a lock that `reconcile` takes too."""
+
+    def take_over(self, state):
+        super().take_over(state)
+        self.lock = asyncio.Lock()
+
+    async def run(self):
+        while True:
+            async with self.lock:
+                await asyncio.sleep(0.1)
+                self.notes.append(self.add("work"))
+                await self.checkpoint(self.hand_over())
+
+    async def reconcile(self, parked):
+        async with self.lock:
+            self.counts.update(parked.state)
+            self.counts.subtract(parked.base or {})
+
+
+@on_stage(Merges)
+async def test_a_waiting_message_that_has_changed_nothing_holds_nothing_up(stage):
+    await stage.tell("count_on")
+    added = begin(stage, "add_in", 1)
+    await stage.sim.run_for(0.2)
+    failed = begin(stage, "only_fail", 20.05)
+    await stage.sim.run_for(2)
+    assert added.done()
+    await failed
+    assert await stage.ask("read") == stage.seen(lambda key: {"n": len(notes(stage, key)) + 1})
+
+
+@on_stage(Works)
+async def test_a_checkpoint_of_the_memory_waits_for_a_message_that_is_halfway(stage):
+    await stage.ask("fail", "bug", 2)
+    assert all("half" not in state for state in (await stage.ask("read")).values())
+
+
+@on_stage(Works)
+async def test_a_merge_may_wait_for_a_lock_that_is_held_across_a_checkpoint(stage, caplog):
+    await stage.tell("read")
+    stage.sim.isolate(FIRST)
+    await stage.each(lambda one: stage.call(one, "add", "parked", via=FIRST))
+    await stage.sim.run_for(CUT_S)
+    await stage.tell("add")
+    await stage.pin(SECOND)
+    await heal(stage)
+    assert {(state["parked"], state["n"]) for state in (await stage.ask("read")).values()} == {(1, 1)}
+    assert "crashed" not in caplog.text
+
+
+class Retries(Saves):
+    def ring(self):
+        self.add()
+        if quorate.delivery_attempt() < 3:
+            raise quorate.Retry
+
+
+@on_stage(Retries)
+async def test_a_retry_undoes_its_attempt(stage):
+    await stage.tell("remind", 1)
+    await stage.sim.run_for(30)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+class Drains(Saves):
+    def hand_over(self):
+        state, self.counts = dict(self.counts), Counter()
+        return state
+
+
+@on_stage(Drains)
+async def test_a_hand_over_that_changes_the_state_is_named(stage, caplog):
+    await stage.tell("add")
+    assert "has returned two different states in a row" in caplog.text
+
+
 # Checkpoints
+
+
+class Saver(Saves):
+    def save_and_assign_late(self):
+        async def work():
+            await self.checkpoint({"given": 1})
+            await asyncio.sleep(60)
+            self.counts["given"] = 1
+
+        self.task = asyncio.create_task(work())
+
+    def save_on_and_on(self):
+        async def work():
+            while True:
+                await self.checkpoint({**self.counts, "n": self.counts["n"] + 1})
+                self.add()
+
+        self.task = asyncio.create_task(work())
+
+
+@on_stage(Saver)
+async def test_an_unchanged_memory_does_not_replace_a_checkpoint(stage):
+    await stage.tell("save_and_assign_late")
+    await stage.sim.run_for(2 * SAVE_S)
+    await stage.tell("read")
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"given": 1})
+
+
+@on_stage(Saver)
+async def test_checkpoints_in_a_row_let_replies_leave(stage):
+    with stage.slow_writes(0.1):
+        await stage.tell("save_on_and_on")
+        await stage.each(lambda one: stage.call(one, "add", "other", within=2))
+        await kill(stage)
+    assert all(state["other"] == 1 for state in (await stage.ask("read")).values())
 
 
 @on_stage(Saves)
@@ -422,12 +546,24 @@ MERGED = {"parked": 2, "n": 1}
 
 @pytest.mark.parametrize("error", [OSError(), quorate.CallerError(ValueError())], ids=["bug", "declared"])
 @on_stage(Merges, Releases, Seldom)
-async def test_a_failed_merge_is_undone_even_after_a_checkpoint(stage, error):
-    async def fail(server):
-        await server.checkpoint(server.hand_over())
+async def test_a_failed_merge_is_undone(stage, error):
+    async def fail(_):
         raise error
 
     await park_and_go_on(stage, fail)
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are(MERGED)
+
+
+@on_stage(Merges, Seldom)
+async def test_a_checkpoint_in_reconcile_ends_the_merge(stage):
+    async def save_and_fail(server):
+        server.notes.append(save_and_fail)
+        await server.checkpoint()
+        server.add("half")
+        raise OSError
+
+    await park_and_go_on(stage, save_and_fail)
     await heal(stage)
     assert await stage.ask("read") == stage.all_are(MERGED)
 
@@ -540,6 +676,13 @@ async def test_a_seldom_copy_is_taken_for_a_partition_and_may_be_large(stage):
     await heal(stage)
     assert await stage.ask("add", "parked") == stage.all_are(2)
     assert await stage.ask("add") == stage.all_are(2)
+
+
+@on_stage(Seldom)
+async def test_an_exit_with_a_reply_takes_a_seldom_copy(stage):
+    await stage.tell("add")
+    assert await stage.ask("leave") == stage.all_are(2)
+    assert await stage.ask("read") == stage.all_are({"n": 2})
 
 
 @on_stage(Seldom)

@@ -11,7 +11,8 @@ Faults: a write in doubt, a lost lease, and a failure of a message, of `reconcil
 Assumptions:
 
 * After each event, all tasks run until they have to wait. So two events never share a turn of the loop.
-* The object neither retires nor has streams, and no `checkpoint(state)` begins during a merge.
+* The object neither retires nor has streams, and no `checkpoint(state)` begins during a merge. `reconcile` changes the state
+  before it first waits.
 
 The search cannot copy a coroutine. So a state is a description of the run, with the place of each task, and each step replays the first
 story that has led there.
@@ -21,7 +22,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Hashable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
@@ -125,6 +126,12 @@ class Run:
     def has_whole_state(self) -> bool:
         return not self.message
 
+    def last_message(self) -> str | None:
+        return self.message or None
+
+    def lease_time(self) -> SimpleNamespace:
+        return SimpleNamespace(timeout=lambda _: nullcontext())
+
     def now(self) -> float:
         return 0.0
 
@@ -213,9 +220,20 @@ class Run:
 
     def call_begins(self) -> None:
         self._begin("call")
+        self.call_changes()
+
+    def call_waits(self) -> None:
+        self._begin("harmless call")
+        self.copy.after_step()
+
+    def call_changes(self) -> None:
+        self.copy.before_step()
+        self.message = "call"
         self.memory |= {HALF}
+        self.copy.after_step()
 
     def call_ends(self, *more: str) -> None:
+        self.copy.before_step()
         self.message = ""
         if not self.has_failed:
             self.memory -= {HALF}
@@ -478,15 +496,21 @@ class Copying(World):
             yield Step("the call ends", self.play, "call_ends")
             if "seldom" in self.kind:
                 yield Step("the call ends with a large state", self.play, "call_ends", PADDING, optional=True)
+        elif run.message == "harmless call":
+            yield Step("the call changes the state, and waits again", self.play, "call_changes")
         elif not run.message:
             if run.made < self.changes:
                 yield Step("a call begins", self.play, "call_begins", optional=True)
+            if run.made < self.changes and "works" in self.kind:
+                yield Step(
+                    "a call begins, and waits without a change", self.play, "call_waits", optional=True
+                )
             if "merges" in self.kind and not run.has_merged:
                 yield Step("a merge begins", self.play, "merge_begins", optional=True)
 
     def _work(self, run: Run) -> Iterator[Step]:
         yield Step("run fails halfway", self.play, "run_fails", fault=True)
-        if run.made + (run.message == "call") < self.changes:
+        if run.made + run.message.endswith("call") < self.changes:
             yield Step(
                 "a reentrant call makes a change, and ends", self.play, "reentrant_call", optional=True
             )

@@ -21,7 +21,7 @@ EDITS = {
         (MERGES, "neither a save nor a mark"),
     ),
     "a merge saved without its record": (
-        ("            return\n        self._one.hold_merge(fence)\n", "            return\n"),
+        ("                self._one.hold_merge(fence)\n", ""),
         (MERGES, "without its record"),
     ),
     "a large merge without a mark": (
@@ -31,12 +31,9 @@ EDITS = {
         ),
         (SELDOM, "neither a save nor a mark"),
     ),
-    "a merge that saves what a failed run has left": (
-        (
-            "            self._require_unspoilt()\n            if not self.is_over",
-            "            if not self.is_over",
-        ),
-        (WORKS, "half of a change"),
+    "a copy beside a message that has changed the state": (
+        ("self._tasks and self._peek() == before", "self._tasks"),
+        (SAVES, "half of a change"),
     ),
     "a seldom copy that leaves an answer waiting": (
         ("self._is_wanted = self._is_wanted or self._every_s is not None", "pass"),

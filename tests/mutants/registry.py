@@ -454,8 +454,8 @@ MUTANTS = (
     Mutant(
         "a copy taken during a merge",
         "singletons/shards/copy.py",
-        "self._control.cell.has_whole_state() and not (self.is_merging or self.is_spoilt)",
-        "self.is_merging or (self._control.cell.has_whole_state() and not self.is_spoilt)",
+        "return self.is_reconciling and self._is_harmless",
+        "return True",
         first="../explore/test_copy_world.py::test_a_copy_keeps_its_rules[works]",
     ),
     Mutant(
@@ -468,8 +468,8 @@ MUTANTS = (
     Mutant(
         "a copy that replaces the state of a checkpoint",
         "singletons/shards/copy.py",
-        "if not is_whole or self._checkpoints or",
-        "if not is_whole or",
+        "if (is_whole or self._is_harmless) and not self._checkpoints:",
+        "if is_whole or self._is_harmless:",
         first="../explore/test_copy_world.py::test_a_copy_keeps_its_rules[saves]",
     ),
     Mutant(

@@ -7,15 +7,20 @@ An answer waits for the first copy that has its changes. In a class without `rec
 
     no copy can be taken ──> `_uncopied` ── a copy ──> `_unsaved` ── its save ──> sent
 
+An object may have *work* beside its messages: `run`, jobs, tasks and reentrant calls. That goes on while a message waits at an `await`.
+So the state is then read around each step of the message. While no step has changed it or started a task, the message is *harmless*:
+copies are taken as if it had not begun.
+
 Invariants:
 
-* No copy is taken in the middle of a message, of a merge, or of `checkpoint(state)`, whose caller may assign that state afterwards.
+* No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, whose caller may assign that state afterwards.
 * One write is under way at a time, and has the latest copy. So an older state never replaces a newer one.
-* Between the two saves of a merge, the copy is the saved one. So a stop there leaves nothing, and two owners never have the same merge.
+* While a merged state is being saved, the copy is the saved one. So a stop then leaves nothing, and two owners never have the same merge.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -28,7 +33,6 @@ from quorate.core import (
     RemoteError,
     SubjectLogger,
     TooLarge,
-    sleep,
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.crash_report import crash
@@ -42,8 +46,8 @@ from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from .lease import Lease
 from .saves import SAVE_S
 
-LOOK_S = 0.02
-MERGE_S = 10.0  # for which a checkpoint waits for a merge, which may need a lock of its caller
+PATIENCE_S = 10.0  # for which work waits for the end of a message, which may be waiting for that work
+UNDONE = "undone"  # the exit reason after `Retry`
 
 
 class Original(Protocol):
@@ -72,20 +76,25 @@ class Copy:
     """See `Copier`. Its first read raises what `hand_over` raises, and `EncodeError`. `saved` is what the store has."""
 
     __slots__ = (
+        "_before_step",
         "_checkpoints",
         "_control",
         "_every_s",
         "_failure",
+        "_has_changed",
         "_is_current",
         "_is_dirty",
+        "_is_harmless",
         "_is_planned",
         "_is_unsavable",
         "_is_unsent",
         "_is_wanted",
         "_lease",
         "_lock",
+        "_memory",
         "_one",
         "_replies_wait",
+        "_tasks",
         "_uncopied",
         "_unsaved",
         "_writer",
@@ -95,6 +104,7 @@ class Copy:
         "is_over",
         "is_reconciling",
         "is_stale",
+        "last_merge",
     )
 
     def __init__(self, one: Original, lease: Lease, control: ProcessControl, saved: bytes) -> None:
@@ -105,6 +115,14 @@ class Copy:
         self._every_s: float | None = server.copy_every_s
         self._replies_wait = not description_of(server).reconciles
         self.data = self._read()
+        self._memory: bytes | None = (
+            self.data
+        )  # as it was last read. Only a change of it replaces a checkpoint
+        self._has_changed = False  # since the start
+        self._before_step: bytes | None = None  # the memory; None if the message in progress is not harmless
+        self._tasks = 0  # before that step
+        self._is_harmless = False  # the message that waits now
+        self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
@@ -140,20 +158,49 @@ class Copy:
     # For the cell
 
     def before_message(self) -> None:
-        if not (self.is_spoilt or self._checkpoints):
+        if self.is_spoilt:
+            return
+        if self._checkpoints or (self.is_merging and not self.is_reconciling):
+            self._follow(self._peek())
+        else:
             self._try_to_take()
+
+    def before_step(self) -> None:
+        if self._is_harmless:
+            self._is_harmless = False
+            self.before_message()
+
+    def after_step(self) -> None:
+        before, self._before_step = self._before_step, None
+        if before is None or self.is_spoilt or self.is_over:
+            return
+        if not (self.has_work or self._checkpoints or (self.is_reconciling and self._works())):
+            return
+        if self._count_tasks() <= self._tasks and self._peek() == before:
+            self._is_harmless = True
+            if self._uncopied:
+                self.renew(False)
+        elif self.is_reconciling and self._checkpoints:
+            self.spoil()  # the caller of that checkpoint may assign a state that lacks the merge
+
+    def before_exit(self) -> None:
+        self._is_wanted = True
 
     def renew(self, is_whole: bool) -> bool:
         self._is_current = False
-        if self._failure is not None or self.is_merging:
+        if self._failure is not None or (self.is_merging and not self._may_copy(is_whole=False)):
             return False
         is_wanted = self._is_wanted
         if self._every_s is not None and not is_wanted:
             self._mark_stale()
             return True
-        if not is_whole or self._checkpoints or not self._try_to_take():
+        if (is_whole or self._is_harmless) and not self._checkpoints:
+            if not self._try_to_take():
+                return False
+            self._is_wanted = False
+        elif not self._is_unchanged():
             return False
-        self._is_current, self._is_wanted = True, False
+        self._is_current = True
         if not (self._replies_wait or is_wanted):
             return True
         return self._write_soon() is None or not self._replies_wait
@@ -178,7 +225,40 @@ class Copy:
         if self.is_spoilt:
             raise ClaimLost(self._one.term, self._one.fence)
 
+    def undo(self) -> None:
+        """The running message is repeated, so the object goes back to its copy if that has changed anything."""
+        if self.is_midway():
+            self.spoil()
+            self._control.cell.mark_exiting(UNDONE)
+
     # Copies
+
+    def _may_copy(self, *, is_whole: bool) -> bool:
+        """Whether no message and no merge is halfway, unless the running code says that the state `is_whole`."""
+        if self.is_merging:
+            return self.is_reconciling and self._is_harmless
+        return is_whole or self._is_harmless
+
+    def _is_unchanged(self) -> bool:
+        """Whether the copy is current, although none may be taken."""
+        if (
+            self._checkpoints
+            or self.is_merging
+            or self._uncopied
+            or self._is_unsent
+            or self._every_s is not None
+        ):
+            return False
+        return self._memory is not None and self._peek() == self._memory
+
+    def _follow(self, memory: bytes | None) -> None:
+        self._before_step, self._tasks = memory, self._count_tasks()
+
+    def _peek(self) -> bytes | None:
+        """Read a state that may be half changed, only to compare it. None if that fails."""
+        with suppress(Exception):
+            return self._read()
+        return None
 
     def _read(self) -> bytes:
         server = self._control.cell.server
@@ -201,10 +281,23 @@ class Copy:
 
     def _take(self) -> None:
         """Raises what `hand_over` raises, `EncodeError` and `TooLarge`."""
-        data = self._read_checked()
-        if data != self.data:
-            self._replace(data)
+        memory = self._read_checked()
+        if memory != self._memory:
+            self._memory = memory
+            if memory != self.data:
+                self._replace(memory)
+            if not self._has_changed:
+                self._has_changed = True
+                self._advise_if_impure()
         self._taken()
+
+    def _advise_if_impure(self) -> None:
+        if self._peek() != self._memory:
+            self._one.log.warning(
+                "hand_over of %s has returned two different states in a row. It is called after each message, so it must change "
+                "nothing, and read no clock. Release resources in terminate [advice]",
+                self._one,
+            )
 
     def _try_to_take(self) -> bool:
         """If the state cannot be copied, the object crashes, and so goes back to the last copy."""
@@ -229,7 +322,8 @@ class Copy:
             self.is_stale = False
             if not self._is_dirty:
                 self._note_progress()
-        works = self._works()
+        self._follow(self._memory)
+        works = self._tasks > 0 or self._control.cell.reentrant_calls() > 0
         if self._every_s is not None:
             if works:
                 self._mark_stale()
@@ -243,9 +337,11 @@ class Copy:
 
     def _works(self) -> bool:
         """Whether it has `run`, a job, a task or a reentrant call."""
-        control = self._control
-        assert control.dependents is not None
-        return (control.dependents.used and len(control.dependents) > 0) or control.cell.reentrant_calls() > 0
+        return self._count_tasks() > 0 or self._control.cell.reentrant_calls() > 0
+
+    def _count_tasks(self) -> int:
+        dependents = self._control.dependents
+        return len(dependents) if dependents is not None and dependents.used else 0
 
     def _replace(self, data: bytes) -> None:
         self.data = data
@@ -310,30 +406,21 @@ class Copy:
         if not await done:
             raise ClaimLost(self._one.term, self._one.fence)
 
-    async def _after_checkpoints(self) -> None:
-        """Wait until the callers of `checkpoint(state)` have gone on."""
-        while self._checkpoints:
-            async with self._writing():
-                continue
-
     async def before_item[T](self, item: T) -> T:
         """Wait until an item of a stream may leave. Raises `ClaimLost`."""
-        if self._checkpoints:
+        is_whole = self._control.cell.has_whole_state()
+        if not (self.is_over or self.renew(is_whole)):
             item = detached(self._lease.site.kernel, item)
-            await self._after_checkpoints()
-        if not (self.is_over or self.renew(self._control.cell.has_whole_state())):
-            item = detached(self._lease.site.kernel, item)
+            if is_whole and not self._is_current:
+                self._follow(self._peek())  # it waits with a whole state
             await self._wait(needs_save=self._replies_wait)
         return item
 
     def is_midway(self) -> bool:
-        """Whether the message in progress has changed the state since the last copy. With other work, that is not known."""
-        if self.is_over or self.has_work or self._every_s is not None:
+        """Whether the message in progress may have changed the state since the last copy."""
+        if self.is_over or self._is_harmless or self._every_s is not None:
             return False
-        try:
-            return self._read() != self.data
-        except Exception:  # noqa: BLE001 -- `hand_over` has to work only on a whole state
-            return True
+        return self._peek() != (self._before_step or self._memory or self.data)
 
     # Saves
 
@@ -342,16 +429,41 @@ class Copy:
 
         Raises `ClaimLost`, and as `_take` does.
         """
-        await self._after_checkpoints()
         if self.is_over and not self.is_spoilt:
             return True
-        self._is_current = self._control.cell.has_whole_state() and not (self.is_merging or self.is_spoilt)
-        if self._is_current:
+        self._require_unspoilt()
+        is_whole = self._control.cell.has_whole_state()
+        if self._may_copy(is_whole=is_whole) and not self._checkpoints:
             self._take()
-        else:
-            self._is_wanted = True
-        await self._wait(needs_save=True)
+        elif not self._is_unchanged():
+            if is_whole and not self.is_merging:
+                self._follow(self._peek())  # it waits with a whole state
+            while not await self._is_copied_soon():
+                self._advise_on_wait()
+        await self._wait_for_save()
         return len(self.data) <= CHECKPOINT_BYTES
+
+    async def _is_copied_soon(self) -> bool:
+        """Wait for the next copy, for at most `PATIENCE_S`. Raises `ClaimLost`."""
+        self._is_current, self._is_wanted = False, True
+        with suppress(TimeoutError):
+            async with self._lease.site.lease_time().timeout(PATIENCE_S):
+                await self._wait(needs_save=False)
+                return True
+        return False
+
+    async def _wait_for_save(self) -> None:
+        self._is_current = True
+        await self._wait(needs_save=True)
+
+    def _advise_on_wait(self) -> None:
+        request = self._control.cell.current_request()
+        self._lease.site.kernel.limited_log.warning(
+            "a checkpoint or a job of %s waits for the end of %s, which has changed the state or started a task. If that waits for "
+            "them too, it never ends. Mark a method that waits for long @quorate.reentrant [advice]",
+            self._one,
+            "a message" if request is None else request.method,
+        )
 
     async def checkpoint(self) -> None:
         """`save`, which raises `TooLarge` instead."""
@@ -360,21 +472,45 @@ class Copy:
 
     async def checkpoint_of(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
         """Have `write` save a state that the user has given, which becomes the copy. Raises what that raises, and `ClaimLost`."""
-        if self.is_merging:
-            await self._checkpoint_after_merge(data)
+        cell = self._control.cell
+        is_whole = cell.has_whole_state()
+        is_own = is_whole and cell.last_message() is not None and not self.is_merging
+        if not self._may_copy(is_whole=is_whole) and await self._is_saved_later(data):
             return
+        if self._uncopied and not is_own:
+            self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
+        memory = self._peek() if self._may_copy(is_whole=is_whole) and not is_own else None
+        if is_own:
+            self._before_step = None
         self._checkpoints += 1
         try:
             async with self._writing():
                 self._require_unspoilt()
                 await self._write_given(data, write)
+                self._memory = memory
         finally:
             self._checkpoints -= 1
             self._lease.site.kernel.loop.call_soon(self._renew_between_messages, context=Context())
 
+    async def _is_saved_later(self, data: bytes) -> bool:
+        """A checkpoint meets half of a message or of a merge. If it is just the memory, a later copy stands for it.
+
+        Returns False if it has to be written as it is. Raises `ClaimLost` if it would undo a merge.
+        """
+        is_memory, meets_merge = data == self._peek(), self.is_merging
+        if not (is_memory or meets_merge):
+            return False
+        reachable("shards: a checkpoint waits for a message or a merge")
+        if await self._is_copied_soon() and is_memory:
+            await self._wait_for_save()
+            return True
+        if (meets_merge or self.is_merging) and not (self.is_merging and self._may_copy(is_whole=False)):
+            raise ClaimLost(self._one.term, self._one.fence)
+        return False
+
     async def _write_given(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
         """While the write may have happened, the next owner may begin with it. So it is the copy meanwhile."""
-        before = self.data
+        before, self._memory = self.data, None
         self._replace(data)
         try:
             await write()
@@ -388,17 +524,6 @@ class Copy:
     def _renew_between_messages(self) -> None:
         if not self.is_over:
             self.renew(self._control.cell.has_whole_state())
-
-    async def _checkpoint_after_merge(self, data: bytes) -> None:
-        """The given state lacks a part of the merge. If it is just the memory, a later copy stands for it."""
-        reachable("shards: a checkpoint waits for a merge")
-        site = self._lease.site
-        is_memory, time, began = data == self._read(), site.lease_time(), site.now()
-        while self.is_merging and not time.is_over(began, MERGE_S):
-            await sleep(site.clock, LOOK_S)
-        if self.is_merging or not is_memory:
-            raise ClaimLost(self._one.term, self._one.fence)
-        await self.checkpoint()
 
     def doubt(self) -> None:
         """The store may have lost the copy."""
@@ -429,6 +554,8 @@ class Copy:
         finally:
             if self._writer is asyncio.current_task():
                 self._writer = None
+                if not (self._checkpoints or self.is_merging):
+                    self._lock = None  # a node may have very many objects
 
     async def _write(self) -> None:
         async with self._writing():
@@ -468,38 +595,53 @@ class Copy:
 
         Raises what `reconcile` raises, `ClaimLost`, and as `_take` does. The caller has to `spoil` the copy then, and end the object.
         """
-        await self._after_checkpoints()
-        self._require_unspoilt()
-        self._take()
         self.is_merging, self._is_current = True, False
         try:
+            async with self._writing():  # the callers of earlier checkpoints have gone on
+                self._require_unspoilt()
+                self._take()
             await self.settle()
             await self._persist(self._write)
             if self._is_unsavable:
                 await self._persist(self._one.mark_merge)
-            self.is_reconciling = True
-            try:
-                await reconcile()
-            finally:
-                self.is_reconciling = False
             self._require_unspoilt()
-            if not self.is_over:
-                await self._save_merged(self._read(), fence)
+            if self._works():
+                self._follow(self._peek())
+            self.is_reconciling = True
+            await reconcile()
+            self._require_unspoilt()
+            if self.is_over:
+                return
+            if self.last_merge == fence:
+                await self.save()
+            else:
+                await self.save_merged(self._read(), fence)
         finally:
-            self.is_merging = False
+            self.is_merging = self.is_reconciling = False
 
-    async def _save_merged(self, data: bytes, fence: int) -> None:
-        """Both sides have acknowledged their changes, so the result is kept whatever its size."""
+    async def save_merged(self, data: bytes, fence: int) -> None:
+        """End a merge with its save, also from inside `reconcile`. Raises `ClaimLost`.
+
+        Both sides have acknowledged their changes, so the result is kept whatever its size.
+        """
+        self.is_reconciling, self._before_step = False, None
+        if self._checkpoints:  # its caller may assign a state that lacks the merge
+            self.spoil()
+        self._require_unspoilt()
+        if self._can_write():  # by its work, while the merge was harmless
+            await self._persist(self._write)
         if len(data) > CHECKPOINT_BYTES or self._is_unsavable:
             reachable("shards: a merged state is too large for the store")
             await self._persist(self._one.mark_merge)
             self._one.hold_merge(fence)
             self._replace(data)
             await self._persist(self._write)
-            return
-        self._one.hold_merge(fence)
-        await self._persist(partial(self._one.secure, data, has_merged=True))
-        self.data = data
+        else:
+            async with self._writing():
+                self._one.hold_merge(fence)
+                await self._persist(partial(self._one.secure, data, has_merged=True))
+                self.data = data
+        self._memory, self.last_merge, self.is_merging = None, fence, False
 
     async def _persist(self, write: Callable[[], Awaitable[None]]) -> None:
         if not await self._lease.persist(write):
@@ -522,7 +664,7 @@ class Copy:
 
     async def settle(self) -> None:
         """No message is in progress, and none will begin. Wait until no answer waits, and no write is under way."""
-        if self._uncopied:
+        if self._uncopied and not self.is_merging:
             self.renew(True)
         while self._writer is not None:
             await asyncio.wait([self._writer])
