@@ -27,8 +27,8 @@ class World:
         self.told = defaultdict(set)  # ids that a ledger has called durable, other than by a reply
         self.broken = None  # the worker on which probes fail to start
         self.tries = defaultdict(list)  # by probe: each `Start`, also those that failed
-        self.handed_over = set()  # probes whose `hand_over` was called
-        self.offered = defaultdict(list)  # by probe: (state, base, interrupted) of each `reconcile`
+        self.terminated = set()  # objects whose `terminate` has ended
+        self.offered = defaultdict(list)  # by probe: (state, base) of each `reconcile`
         self.rings = defaultdict(list)  # by probe: the times at which its reminder was delivered
         self.pids = {}  # by probe: its latest process
         self.pools = {}  # by probe: the pool that it has taken a connection from

@@ -1,4 +1,4 @@
-"""Objects that show the world when they start and stop, and that save only when they are told to."""
+"""Objects that show the world when they start and stop."""
 
 import asyncio
 from typing import NamedTuple
@@ -14,7 +14,7 @@ class Start(NamedTuple):
 
 
 class Probe(quorate.Singleton):
-    """Its state is a list of words. `note` changes only its memory, and `save` is acknowledged by the store."""
+    """Its state is a list of words. `save` makes a checkpoint. In a subclass with `reconcile`, `note` replies before its save."""
 
     idle_after_s = None
 
@@ -29,7 +29,6 @@ class Probe(quorate.Singleton):
         self.words = list(state or [])
 
     def hand_over(self):
-        self.world.handed_over.add(self.name)
         return self.words
 
     def note(self, word):
@@ -74,7 +73,7 @@ class Reconciles(Probe):
     """Shows what it is offered, and merges nothing."""
 
     def reconcile(self, parked):
-        self.world.offered[self.name].append((parked.state, parked.base, parked.interrupted))
+        self.world.offered[self.name].append((parked.state, parked.base))
 
 
 class DurableProbe(Probe, quorate.Durable):

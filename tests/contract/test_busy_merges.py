@@ -38,10 +38,7 @@ class Works(Merges):
         self.note("late")
 
 
-class Releases(Works, MergesInMemory):
-    def hand_over(self):
-        return vars(self).pop("words")
-
+class Runs(Works, MergesInMemory):
     async def run(self):
         await asyncio.Event().wait()
 
@@ -63,7 +60,7 @@ async def begin_work(stage, method="by_task"):
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["by_task", "by_timer", "by_call", "by_stream"])
-@on_stage(Works, Releases)
+@on_stage(Works, Runs)
 async def test_a_merge_neither_ends_nor_awaits_the_work_of_an_object(stage, method):
     calls = await begin_work(stage, method)
     stage.world.tries.clear()
@@ -126,19 +123,14 @@ async def test_a_busy_object_whose_reconcile_keeps_raising_goes_on_and_loses_not
 
 class FailsMidway(Works):
     async def reconcile(self, parked):
-        if self.world.broken == "merge":
-            self.world.broken = None
+        if not self.world.starts[self.name]:
+            self.world.starts[self.name] += 1
             self.words.append("half")
             await self._break_off()
         await super().reconcile(parked)
 
     async def _break_off(self):
         self.fail()
-
-
-class CannotSave(FailsMidway):
-    async def _break_off(self):
-        await self.checkpoint(object())
 
 
 class FailsBesideRun(FailsMidway):
@@ -153,36 +145,21 @@ class FailsBesideRun(FailsMidway):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("kind", "style", "work", "stays"),
-    [
-        *((kind, FailsMidway, "read", False) for kind in KINDS),
-        *((kind, FailsMidway, "by_task", True) for kind in KINDS),
-        ("singleton", CannotSave, "read", False),
-        ("singleton", CannotSave, "by_task", True),
-        ("entity", CannotSave, "by_task", True),
-        ("singleton", FailsBesideRun, "read", True),
-    ],
-)
-def test_half_a_merge_is_undone_or_reported(kind, style, work, stays, caplog):
-    async def main():
-        async with staged([one := subject_of(kind, style)]) as stage:
-            await begin_work(stage, work)
-            stage.world.broken = "merge"
-            stage.sim.heal()
-            await stage.sim.run_for(30)
-            assert await words(stage) == {one.key: ["a", "b", *["half"] * stays, "living", "parked"]}
-
-    simulate(main)
-    notices = [one.getMessage() for one in caplog.records if "counts twice" in one.getMessage()]
-    assert [text.endswith("[notice]") for text in notices] == [True] * stays
+@pytest.mark.parametrize("work", ["read", "by_task"])
+@on_stage(FailsMidway, FailsBesideRun)
+async def test_half_a_merge_is_undone(stage, work):
+    await begin_work(stage, work)
+    stage.sim.heal()
+    await stage.sim.run_for(40)
+    assert stage.seen(stage.world.starts.get) == stage.all_are(1)
+    assert await words(stage) == stage.all_are(["a", "b", "living", "parked"])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("fate", ["is lost", "is unconfirmed", "fails"])
 @pytest.mark.parametrize("key", ["singleton/Works", "entity/Works"])
 @on_stage(Works)
-async def test_a_busy_object_whose_checkpoint_fails_in_a_merge_counts_each_change_once(stage, key, fate):
+async def test_a_busy_object_whose_save_fails_in_a_merge_counts_each_change_once(stage, key, fate):
     only(stage, key)
     await begin_work(stage)
     store = stage.sim.node(SECOND).store
@@ -215,9 +192,9 @@ async def lose_the_record_of_the_merge(stage, key, *, kills=False):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("style", ["Works", "Releases"])
+@pytest.mark.parametrize("style", ["Works", "Runs"])
 @pytest.mark.parametrize("kind", KINDS)
-@on_stage(Works, Releases)
+@on_stage(Works, Runs)
 async def test_a_busy_object_that_is_cut_off_in_a_merge_counts_each_change_once(stage, kind, style):
     await lose_the_record_of_the_merge(stage, key := f"{kind}/{style}")
     stage.sim.heal()
@@ -234,7 +211,7 @@ async def test_a_state_is_merged_again_if_its_busy_owner_is_killed(stage, key, r
     if returns:
         await stage.start(SECOND)
     await stage.sim.run_for(70 if returns else 670)
-    assert await words(stage) == {key: ["a", "b", "parked", "third"]}
+    assert await words(stage) == {key: ["a", "b", "living", "parked", "third"]}
     assert not stage.sim.node(FIRST).store.peek_range(MERGE_MARKS).value
 
 

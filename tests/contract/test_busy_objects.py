@@ -20,7 +20,7 @@ long = pytest.mark.long
 
 
 class Worker(quorate.Singleton):
-    """Keeps its list only by `hand_over`, so an aborted message empties it."""
+    """Keeps its list by `hand_over` alone."""
 
     idle_after_s = None
 
@@ -182,7 +182,7 @@ def test_moves_for_balance_that_a_drain_overtakes_lose_nothing(kind):
 @long
 @each_kind
 @pytest.mark.parametrize("how", ["deploy", "last"])
-def test_a_message_has_the_whole_drain_and_a_longer_one_costs_only_its_own_state(kind, how, monkeypatch):
+def test_a_message_has_the_whole_drain_and_a_longer_one_costs_only_its_own_change(kind, how, monkeypatch):
     monkeypatch.setattr(keys, "PARTITIONS", 1)
 
     async def main():
@@ -195,7 +195,11 @@ def test_a_message_has_the_whole_drain_and_a_longer_one_costs_only_its_own_state
             await asyncio.gather(*calls)
             with pytest.raises(quorate.CalleeExited):
                 await hanging
-            assert await stage.ask("read") == {slow.key: ["first", 0, 1], hung.key: [], idle.key: ["first"]}
+            assert await stage.ask("read") == {
+                slow.key: ["first", 0, 1],
+                hung.key: ["first"],
+                idle.key: ["first"],
+            }
 
     simulate(main)
 
@@ -392,24 +396,6 @@ def test_the_last_node_handles_the_backlog_of_a_sender_that_is_gone(kind):
     simulate(main)
 
 
-class Reluctant(Worker):
-    async def hand_over(self):
-        await asyncio.sleep(2)
-        return self.done
-
-
-@long
-@each_kind
-def test_a_backlog_does_not_go_on_if_saving_has_used_its_time(kind):
-    async def main():
-        async with crowd(kind, 1, Reluctant) as stage:
-            await cast_from(FIRST, stage, 5, 8.5)
-            assert await stop(stage, "last") < 14
-            assert await stage.ask("read") == stage.all_are(["first", 0])
-
-    simulate(main)
-
-
 class Caller(quorate.GenServer):
     """Crashes if its call times out."""
 
@@ -504,23 +490,17 @@ class Closing(Worker):
     async def terminate(self, reason):
         async with self.world.pools.setdefault(self.pid.node, asyncio.Lock()):
             await asyncio.sleep(0.5)
-        self.world.handed_over.add(self.name)
-
-
-class Flushing(Worker):
-    async def hand_over(self):
-        await Closing.terminate(self, None)
-        return self.done
+        self.world.terminated.add(self.name)
 
 
 @long
 @each_kind
-@pytest.mark.parametrize(("how", "style"), [("deploy", Closing), ("last", Closing), ("last", Flushing)])
-def test_hooks_that_wait_for_each_other_have_the_time_of_the_drain(kind, how, style):
+@pytest.mark.parametrize("how", ["deploy", "last"])
+def test_hooks_that_wait_for_each_other_have_the_time_of_the_drain(kind, how):
     async def main():
-        async with crowd(kind, 48, style) as stage:
+        async with crowd(kind, 48, Closing) as stage:
             await stop(stage, how)
-            assert len(stage.world.handed_over) == 48
+            assert len(stage.world.terminated) == 48
             assert await stage.ask("read") == stage.all_are(["first"])
 
     simulate(main)
@@ -561,27 +541,3 @@ def test_a_drain_that_uses_all_of_its_time_ends_within_ten_more_seconds():
             assert DRAIN_S < await stop(stage, "last") < DRAIN_S + 10
 
     simulate(main)
-
-
-@long
-@each_kind
-def test_an_instance_that_goes_on_after_hand_over_is_reported(kind, caplog):
-    class Closing(Worker):
-        closed = False
-
-        def hand_over(self):
-            self.closed = True
-            return self.done
-
-        def _note(self, job):
-            self.done.append("closed" if self.closed else job)
-
-    async def main():
-        async with crowd(kind, 1, Closing) as stage:
-            await cast_from(FIRST, stage, 5, 2)
-            await stop(stage, "last")
-            return await stage.call(stage.subjects[0], "read")
-
-    assert (
-        ("closed" in simulate(main)) == ("acquire them in take_over" in caplog.text) == (kind == "singleton")
-    )

@@ -23,13 +23,15 @@ class Count(quorate.Singleton):
 
 
 class ForgetsTakeOver(Count):
-    def hand_over(self):
-        return self.n
+    pass
 
 
-class TakesOver(ForgetsTakeOver):
+class TakesOver(Count):
     def take_over(self, state):
         self.n = state or 0
+
+    def hand_over(self):
+        return self.n
 
 
 class BecomesDurable(Count, quorate.Durable):

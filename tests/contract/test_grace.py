@@ -22,11 +22,11 @@ pytestmark = pytest.mark.long
 
 GRACE_S = 60.0
 LEASE_S = 3.0  # at most
-OUTAGE_S = 45.0  # longer than the library's limits for a write, a message in progress and `hand_over`
+OUTAGE_S = 45.0  # longer than the library's limits for a write, a message in progress and a handover
 
 
 class Watched:
-    """The world sees when its code runs."""
+    """The world sees when its code runs, except `hand_over`, which only reads."""
 
     def __init__(self, world):
         super().__init__(world)
@@ -66,9 +66,7 @@ class Watched:
 
 
 class Plain(Watched, Probe):
-    def hand_over(self):
-        self._act("hand_over")
-        return super().hand_over()
+    pass
 
 
 class Saved(Watched, DurableProbe):

@@ -5,12 +5,13 @@ from functools import partial
 
 import pytest
 
+import quorate
 from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import ENTITIES
 from tests.registry.support import next_write
 
 from .probes import Probe
-from .stage import FIRST, KINDS, SECOND, on_stage
+from .stage import FIRST, KINDS, SECOND, THIRD, on_stage
 
 
 class Merges(Probe):
@@ -34,6 +35,31 @@ class MergesInMemory(Merges):
         pass
 
 
+class Seldom(MergesInMemory):
+    """Only such a class can have a state that is too large to be saved."""
+
+    copy_every_s = 60
+
+
+class NeedsThePeer(Merges):
+    async def reconcile(self, parked):
+        if self.world.broken == "peer":
+            raise quorate.CallTimeout("no reply")
+        await super().reconcile(parked)
+
+
+class Terminates(Merges):
+    def terminate(self, reason):
+        self.world.rings[self.name].append("terminate")
+
+
+class AssignsLast(Terminates):
+    async def reconcile(self, parked):
+        merged = self.words + [word for word in parked.state if word not in (parked.base or [])]
+        await self.checkpoint(merged)
+        self.words = merged
+
+
 async def park(stage):
     """The first worker is cut off with the unsaved word "parked"."""
     await stage.tell("save", "a")
@@ -41,6 +67,27 @@ async def park(stage):
     stage.sim.isolate(FIRST)
     await stage.until_on(SECOND)
     await stage.sim.run_for(1)
+
+
+async def heal_with_unsaved(stage, word="living"):
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("note", word)
+    stage.sim.heal()
+
+
+async def lose_two_owners(stage):
+    """The second one has a state too, and stays cut off."""
+    await park(stage)
+    await stage.tell("note", "second")
+    await stage.start(THIRD)
+    stage.sim.isolate(SECOND)
+    await stage.until_on(THIRD)
+    await stage.pin(THIRD)
+    await stage.tell("note", "third")
+    stage.world.tries.clear()
+    stage.sim.heal()
+    stage.sim.isolate(SECOND)
 
 
 async def words(stage):
@@ -106,8 +153,8 @@ async def test_an_owner_that_is_cut_off_in_a_merge_keeps_its_unsaved_changes(sta
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize("key", ["partitioned/Merges", "entity/Merges", "entity/Probe"])
-@on_stage(Probe, Merges)
+@pytest.mark.parametrize("key", ["partitioned/Merges", "entity/Merges"])
+@on_stage(Merges)
 async def test_an_object_does_not_start_while_its_adoption_is_in_doubt(stage, key):
     only(stage, key)
     await park(stage)
@@ -140,9 +187,10 @@ async def test_an_object_that_retires_does_not_get_the_state_that_waits_in_its_m
 @pytest.mark.long
 @pytest.mark.slow
 @on_stage(Merges)
-async def test_half_a_message_reaches_reconcile_although_the_store_refused_it_at_a_pause(stage):
+async def test_a_pause_keeps_the_copy_although_the_store_has_refused_a_write(stage):
     only(stage, key := "partitioned/Merges")
     await stage.tell("save", "a")
+    await stage.tell("note", "unsaved")
     call = asyncio.ensure_future(stage.ask("save_slowly", "half", 1000))
     await stage.sim.run_for(1)
     write = next_write(stage.sim.node(FIRST).store, ENTITIES, "fails")
@@ -153,22 +201,20 @@ async def test_half_a_message_reaches_reconcile_although_the_store_refused_it_at
     await stage.tell("note", "b")
     await stage.pin(SECOND)
     await stage.until_on(SECOND)
-    assert await words(stage) == {key: ["a", "b", "half"]}
+    assert await words(stage) == {key: ["a", "b", "unsaved"]}
 
 
-class SavesInTerminate(Probe):
+
+
+class MergesAndSavesInTerminate(Merges):
     async def terminate(self, reason):
         await self._commit()
-
-
-class MergesAndSavesInTerminate(SavesInTerminate, Merges):
-    pass
 
 
 @pytest.mark.long
 @pytest.mark.slow
 @on_stage(MergesAndSavesInTerminate)
-async def test_terminate_cannot_save_a_state_that_goes_to_reconcile(stage):
+async def test_terminate_cannot_save_half_a_message(stage):
     await stage.tell("save", "a")
     calls = asyncio.ensure_future(stage.ask("save_slowly", "half", 1000))
     await stage.sim.run_for(1)
@@ -176,16 +222,17 @@ async def test_terminate_cannot_save_a_state_that_goes_to_reconcile(stage):
     await stage.start(FIRST)
     await calls
     await stage.sim.run_for(8)
-    assert await words(stage) == stage.all_are(["a", "half"])
+    assert await words(stage) == stage.all_are(["a"])
 
 
-@on_stage(SavesInTerminate)
+@on_stage(MergesAndSavesInTerminate)
 async def test_terminate_of_an_unused_object_does_not_displace_a_parked_state(stage):
     await park(stage)
     await stage.pin(SECOND)
     stage.sim.heal()
     await stage.sim.run_for(8)
     assert await words(stage) == stage.all_are(["a", "parked"])
+    assert not stage.world.offered
 
 
 class Clears(Merges):
@@ -227,7 +274,7 @@ class FailsOnceAfterTheMerge(MergesAndSavesInTerminate):
 
 @pytest.mark.long
 @pytest.mark.slow
-@on_stage(FailsOnceAfterTheMerge, keep_memory_on="no_error")
+@on_stage(FailsOnceAfterTheMerge)
 async def test_terminate_cannot_save_a_merge_that_has_failed(stage):
     await park(stage)
     await stage.pin(SECOND)

@@ -12,9 +12,7 @@ from quorate.registry.singletons.shards.tries import CROWDED
 from tests.registry.support import next_write
 
 from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage
-from .test_interruptions import NeedsThePeer
-from .test_merge_ways import Terminates, lose_two_owners
-from .test_merges import Merges, cut_off, only, park, words
+from .test_merges import Merges, NeedsThePeer, Terminates, cut_off, lose_two_owners, only, park, words
 
 
 def histories(stage):

@@ -24,11 +24,6 @@ class Polls(Probe):
         super().take_over(state)
         self.task = asyncio.create_task(self.poll())
 
-    async def hand_over(self):
-        assert self.task.done()
-        await asyncio.gather(asyncio.sleep(0.1), asyncio.sleep(0.1))  # these create more tasks
-        return self.words
-
     async def poll(self):
         while True:
             await self._rest()

@@ -6,7 +6,7 @@
 | a crash | it starts again, with a higher fence | it starts again in place | the next message starts it |
 | a failed start | other nodes try | again in place, after 0.1 to 30 s | its callers fail immediately |
 | a call outlasts a move's deadline | the move is called off, unless the node stops | the call is aborted | the same |
-| what goes with a move | the result of `hand_over` | the same, up to 1 MiB | the same, up to 1 MiB |
+| what goes with a move | the copy of its state | the same, up to 1 MiB | the same, up to 1 MiB |
 | a parked state arrives | it is adopted if the object is unused, else reconciled | the same | the same |
 | `retire` | the name ends | the name ends | the next message starts a new one |
 
@@ -29,6 +29,11 @@ IDLE_S = 0.5
 DEADLINE_S = 30  # of a move
 
 
+class Terminates(Reconciles):
+    def terminate(self, reason):
+        self.world.terminated.add(self.name)
+
+
 def nodes_of(stage):
     """By key: the nodes of all starts so far."""
     return stage.seen(lambda key: [start.node for start in stage.world.tries[key]])
@@ -39,7 +44,7 @@ def of_kind(stage, kind):
 
 
 async def neighbours_of(stage):
-    """For each subject that lives in a partition, start another one there, with its own key as its unsaved state."""
+    """For each subject that lives in a partition, start another one there, with its own key as its state."""
 
     def neighbour(one):
         partition = stage.singletons.partition_of(one.cls, one.key)
@@ -66,12 +71,12 @@ async def assert_kept(stage, neighbours, nodes):
 # -- keys that run ---------------------------------------------------------------------------------------------------
 
 
-@on_stage(Probe, DurableProbe, idle_after_s=IDLE_S)
+@on_stage(Probe, Terminates, DurableProbe, idle_after_s=IDLE_S)
 async def test_singletons_always_run_and_entities_from_a_message_until_they_are_idle(stage):
     assert nodes_of(stage) == stage.by_kind(singleton=[FIRST], partitioned=[FIRST], entity=[])
     await stage.tell("note", "a")
     await stage.sim.run_for(4 * IDLE_S)
-    assert stage.world.handed_over == {"entity/Probe"}
+    assert stage.world.terminated == {"entity/Terminates"}
     assert await stage.ask("read") == stage.all_are(["a"])
     assert nodes_of(stage) == stage.by_kind(singleton=[FIRST], partitioned=[FIRST], entity=[FIRST, FIRST])
 
@@ -92,22 +97,18 @@ async def test_the_next_owner_starts_singletons_unasked_and_entities_for_a_remin
 # -- a crash ---------------------------------------------------------------------------------------------------------
 
 
-@on_stage(Probe, DurableProbe)
+@on_stage(Probe, Reconciles, DurableProbe)
 async def test_after_a_crash_singletons_start_again_and_entities_wait_for_a_message(stage):
     neighbours = await neighbours_of(stage)
     await stage.tell("save", "a")
-    await stage.tell(
-        "note",
-        "unsaved",
-        subjects=[one for one in stage.subjects if not issubclass(one.cls, quorate.Durable)],
-    )
+    await stage.tell("note", "b")
     assert await stage.ask("fail") == stage.seen(
         lambda key: quorate.CalleeExited if has_model() and "Durable" in key else quorate.RemoteError
     )
     await stage.sim.run_for(2)
     again = [FIRST, FIRST]
     assert nodes_of(stage) == stage.by_kind(singleton=again, partitioned=again, entity=[FIRST])
-    assert await stage.ask("read") == stage.all_are(["a"])
+    assert await stage.ask("read") == stage.all_are(["a", "b"])
     assert nodes_of(stage) == stage.all_are(again)
     for one in of_kind(stage, "singleton"):
         crashed, restarted = stage.world.tries[one.key]
@@ -199,7 +200,7 @@ async def test_a_node_that_stops_aborts_a_long_call_of_each_kind(stage):
 # -- what goes with a move -------------------------------------------------------------------------------------------
 
 
-@on_stage(Probe, DurableProbe)
+@on_stage(Probe, Reconciles, DurableProbe)
 async def test_unsaved_states_go_with_a_move_each_to_its_key_and_are_then_durable(stage):
     neighbours = await neighbours_of(stage)
     await stage.tell("save", "a")
@@ -214,7 +215,7 @@ async def test_unsaved_states_go_with_a_move_each_to_its_key_and_are_then_durabl
     await assert_kept(stage, neighbours, [FIRST, SECOND, FIRST])
 
 
-@on_stage(Probe)
+@on_stage(Reconciles, copy_every_s=60)
 async def test_a_state_too_large_for_a_checkpoint_moves_only_with_an_owner_of_its_own(stage):
     neighbours = await neighbours_of(stage)
     await stage.tell("save", "a")
@@ -229,13 +230,19 @@ async def test_a_state_too_large_for_a_checkpoint_moves_only_with_an_owner_of_it
 
 class Stubborn(Probe):
     def hand_over(self):
-        raise OSError("the tool has failed")
+        if "b" in self.words:
+            self.fail()
+        return self.words
 
 
-@on_stage(Stubborn)
-async def test_if_hand_over_raises_the_next_owner_goes_on_from_the_checkpoint(stage):
+class StubbornAndSeldom(Stubborn, Reconciles):
+    copy_every_s = 60
+
+
+@on_stage(Stubborn, StubbornAndSeldom)
+async def test_if_hand_over_raises_the_next_owner_goes_on_from_the_last_copy(stage):
     await stage.tell("save", "a")
-    await stage.tell("note", "b")
+    assert await stage.ask("note", "b") == stage.seen(lambda key: None if "Seldom" in key else quorate.RemoteError)
     await stage.pin(SECOND)
     await stage.until_on(SECOND)
     assert await stage.ask("read") == stage.all_are(["a"])
@@ -277,7 +284,7 @@ async def test_a_parked_state_is_adopted_if_nobody_has_used_the_object(stage):
 @pytest.mark.parametrize(
     ("use", "words"), [(["read"], ["a"]), (["save", "b"], ["a", "b"])], ids=["read", "saved"]
 )
-@on_stage(Probe, Reconciles)
+@on_stage(Reconciles)
 async def test_a_parked_state_does_not_replace_that_of_a_used_object(stage, use, words):
     await stage.tell("save", "a")
     await stage.tell("note", "parked")
@@ -285,7 +292,7 @@ async def test_a_parked_state_does_not_replace_that_of_a_used_object(stage, use,
     await stage.tell(*use)
     await come_back(stage)
     assert await stage.ask("read") == stage.all_are(words)
-    assert_offered(stage, (["a", "parked"], ["a"], False))
+    assert_offered(stage, (["a", "parked"], ["a"]))
 
 
 @pytest.mark.long
@@ -293,14 +300,14 @@ async def test_a_parked_state_does_not_replace_that_of_a_used_object(stage, use,
 @pytest.mark.parametrize(
     ("use", "words"), [(["read"], ["a"]), (["save", "b"], ["a", "b"])], ids=["read", "saved"]
 )
-@on_stage(Probe, idle_after_s=6)
+@on_stage(Terminates, idle_after_s=6)
 async def test_an_entity_counts_as_used_after_it_has_become_idle(stage, use, words):
     await stage.tell("save", "a")
     await stage.tell("note", "parked")
     await cut_off(stage)
     await stage.tell(*use)
-    stage.world.handed_over.clear()
-    await stage.until(lambda: "entity/Probe" in stage.world.handed_over)
+    stage.world.terminated.clear()
+    await stage.until(lambda: "entity/Terminates" in stage.world.terminated)
     await come_back(stage)
     assert await stage.ask("read") == stage.all_are(words)
 
@@ -309,7 +316,7 @@ async def test_an_entity_counts_as_used_after_it_has_become_idle(stage, use, wor
 @pytest.mark.slow
 @pytest.mark.parametrize("event", ["cut", "stop"])
 @on_stage(Probe, Reconciles, DurableProbe)
-async def test_half_a_message_goes_to_reconcile_and_never_replaces_a_checkpoint(stage, event):
+async def test_half_a_message_is_neither_adopted_nor_offered(stage, event):
     """Nobody uses the objects meanwhile, so a whole state would be adopted."""
     calls = await slow_calls(stage, 2 * DEADLINE_S)
     if event == "cut":
@@ -320,7 +327,7 @@ async def test_half_a_message_goes_to_reconcile_and_never_replaces_a_checkpoint(
     await come_back(stage)
     assert None not in (await calls).values()
     assert await stage.ask("read") == stage.all_are(["a"])
-    assert_offered(stage, (["a", "slow"], ["a"], True))
+    assert not stage.world.offered
     await stage.ask("fail")
     assert await stage.ask("read") == stage.all_are(["a"])
 
@@ -347,5 +354,5 @@ async def test_retire_ends_the_name_of_a_singleton_and_only_the_state_of_an_enti
             assert stage.singletons.status_of(one.key) is None
     assert await stage.ask("read") == stage.all_are([])  # this asks for the names again
     await stage.sim.run_for(3)
-    assert not stage.world.rings and not stage.world.handed_over
+    assert not stage.world.rings
     await assert_kept(stage, neighbours, [FIRST])

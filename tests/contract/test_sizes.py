@@ -16,9 +16,16 @@ from quorate.registry.singletons.shards.by_key import StatesByKey
 
 from .probes import Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
-from .test_interruptions import NeedsThePeer
-from .test_merge_ways import AssignsLast, Terminates
-from .test_merges import Merges, MergesInMemory, only, park, words
+from .test_merges import (
+    AssignsLast,
+    Merges,
+    NeedsThePeer,
+    Seldom,
+    Terminates,
+    only,
+    park,
+    words,
+)
 
 NEARLY_ALL = "x" * (CHECKPOINT_BYTES - 100)
 TOO_MUCH = "x" * (CHECKPOINT_BYTES + 100)
@@ -66,7 +73,7 @@ async def test_a_large_state_waits_in_the_store_while_its_nodes_are_replaced(sta
 
 
 @pytest.mark.long
-@on_stage(Probe)
+@on_stage(Seldom)
 async def test_a_partition_moves_when_its_state_can_be_saved_again(stage):
     stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
     await stage.tell("note", TOO_MUCH)
@@ -83,7 +90,7 @@ async def test_a_partition_moves_when_its_state_can_be_saved_again(stage):
 
 
 @pytest.mark.long
-@on_stage(Probe, MergesInMemory)
+@on_stage(Seldom)
 async def test_a_drain_lists_what_it_cannot_move_and_the_next_owner_still_gets_it(stage):
     stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
     await stage.tell("save", "a")
@@ -97,7 +104,7 @@ async def test_a_drain_lists_what_it_cannot_move_and_the_next_owner_still_gets_i
 
 
 @pytest.mark.long
-@on_stage(Probe)
+@on_stage(Seldom)
 async def test_a_state_that_is_too_large_outlasts_two_stops_without_a_message(stage):
     stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
     await stage.tell("note", TOO_MUCH)
@@ -110,7 +117,7 @@ async def test_a_state_that_is_too_large_outlasts_two_stops_without_a_message(st
 
 
 @pytest.mark.long
-@on_stage(MergesInMemory)
+@on_stage(Seldom)
 async def test_a_state_that_is_too_large_for_a_checkpoint_survives_a_cut(stage):
     await stage.tell("note", TOO_MUCH)
     stage.sim.isolate(FIRST)
@@ -149,9 +156,9 @@ async def test_a_parked_state_waits_while_the_merged_one_is_too_large_for_its_ch
 
 
 @pytest.mark.long
-@on_stage(MergesInMemory)
+@on_stage(Seldom)
 async def test_many_requests_for_a_large_state_do_not_delay_its_next_offer(stage):
-    only(stage, key := "singleton/MergesInMemory")
+    only(stage, key := "singleton/Seldom")
     await stage.tell("note", TOO_MUCH)
     stage.sim.isolate(FIRST)
     await stage.until_on(SECOND)
@@ -174,13 +181,13 @@ async def test_many_requests_for_a_large_state_do_not_delay_its_next_offer(stage
     assert await words(stage) == {key: ["living", SHOWN]}
 
 
-class WaitsForThePeer(NeedsThePeer, MergesInMemory):
+class WaitsForThePeer(NeedsThePeer, Seldom):
     pass
 
 
 @pytest.mark.long
 @on_stage(WaitsForThePeer)
-async def test_a_large_state_whose_merges_were_interrupted_is_offered_as_soon_as_a_small_one(stage):
+async def test_a_large_state_whose_merges_have_failed_is_offered_as_soon_as_a_small_one(stage):
     only(stage, key := "singleton/WaitsForThePeer")
     await stage.tell("note", TOO_MUCH)
     stage.sim.isolate(FIRST)
@@ -195,7 +202,7 @@ async def test_a_large_state_whose_merges_were_interrupted_is_offered_as_soon_as
     assert await words(stage) == {key: ["living", SHOWN]}
 
 
-class Ticks(Probe):
+class Ticks(Seldom):
     def take_over(self, state):
         super().take_over(state)
         self.handle_info("tick")
@@ -205,7 +212,7 @@ class Ticks(Probe):
         self.process.send_after(10, self.pid, message)
 
 
-class StartsOnlyOnce(Probe):
+class StartsOnlyOnce(Seldom):
     async def take_over(self, state):
         await vars(self).setdefault("lock", asyncio.Lock()).acquire()
         super().take_over(state)
@@ -236,7 +243,7 @@ async def test_an_idle_entity_that_cannot_be_saved_keeps_its_state_and_doubles_n
 
 
 @pytest.mark.long
-@on_stage(Probe, MergesInMemory)
+@on_stage(Seldom)
 async def test_a_paused_object_keeps_a_state_that_is_too_large_and_gets_a_parked_one(stage):
     stage.subjects = [one for one in stage.subjects if one.kind == "partitioned"]
     await park(stage)
@@ -247,8 +254,7 @@ async def test_a_paused_object_keeps_a_state_that_is_too_large_and_gets_a_parked
     await stage.sim.run_for(15)
     await stage.steer("resume")
     await stage.sim.run_for(15)
-    expected = {"partitioned/Probe": ["a", SHOWN], "partitioned/MergesInMemory": ["a", "parked", SHOWN]}
-    assert await words(stage) == expected
+    assert await words(stage) == stage.all_are(["a", "parked", SHOWN])
 
 
 class StartsOnceAndTerminates(StartsOnlyOnce, Terminates):
@@ -291,9 +297,9 @@ async def test_an_idle_entity_that_is_killed_does_not_repeat_its_save(stage):
     assert await words(stage) == {key: ["a", "b"]}
 
 
-class RefusesTwice(StartsOnlyOnce, Terminates, MergesInMemory):
+class RefusesTwice(StartsOnlyOnce, Terminates):
     async def reconcile(self, parked):
-        if not parked.interrupted and self.world.starts[self.name] < 2:
+        if self.world.starts[self.name] < 2:
             self.world.starts[self.name] += 1
             self.fail()
         await super().reconcile(parked)
@@ -322,11 +328,16 @@ async def test_a_state_close_to_its_limit_gets_advice_once(stage, caplog):
 
 
 class Blob(quorate.Singleton[bytes], name="blob"):
+    copy_every_s = 60
+
     def take_over(self, state):
         self.data = state or b""
 
     def hand_over(self):
         return self.data
+
+    def reconcile(self, parked):
+        self.data += parked.state.removeprefix(parked.base or b"")
 
     def grow(self, size):
         self.data += bytes(size)

@@ -286,6 +286,7 @@ async def next_owner_is_killed_after_a_read(stage, first):
     stage.sim.heal()
     stage.sim.resume(FIRST)
     await stage.start(THIRD)
+    await stage.sim.run_for(3)  # a reminder that was interrupted twice waits up to 10 s
 
 
 async def next_owner_crashes_after_a_read(stage, first):

@@ -1,102 +1,29 @@
 """A class with `hand_over` and `reconcile` keeps each acknowledged change through failures of the cluster, and counts it once."""
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.records.keys import ENTITIES
-from quorate.registry.records.singleton_records import MISSING_LIMIT
 from tests.registry.support import next_write
 
 from . import stage as contract
-from .probes import Probe
 from .stage import FIRST, SECOND, on_stage, staged, subject_of
-from .test_merges import Merges, MergesInMemory, only, park, words
-
-ERRORS = {
-    "store": lambda: quorate.NoQuorum("no majority"),
-    "call": lambda: quorate.CallTimeout("no reply"),
-    "callee's call": lambda: quorate.RemoteError("quorate.registry.errors.OwnerUnreachable", "no link"),
-    "group": lambda: ExceptionGroup("tasks", [quorate.CallTimeout("no reply")]),
-    "bug": lambda: KeyError("typo"),
-    "callee's bug": lambda: quorate.RemoteError("KeyError", "typo"),
-    "group with a bug": lambda: ExceptionGroup("tasks", [quorate.CallTimeout("no reply"), KeyError()]),
-    "mistake": lambda: quorate.NotCallable("no such method"),
-}
-
-
-class Failures:
-    def plain(self, error):
-        raise ERRORS[error]()
-
-    async def awaited(self, error):
-        await asyncio.sleep(0.1)
-        self.plain(error)
-
-    @quorate.reentrant
-    async def reentrant(self, error):
-        await self.awaited(error)
-
-
-class Interrupted(Failures, Merges):
-    def take_over(self, state):
-        super().take_over(state)
-        self.world.rings[self.name].append(list(self.words))
-
-    async def reconcile(self, parked):
-        assert parked.interrupted
-        await super().reconcile(parked)
-
-    async def terminate(self, reason):
-        if isinstance(reason, quorate.NoQuorum):
-            with suppress(quorate.ClaimLost):
-                await self._commit()
-
-
-class HandsOverSlowly(Interrupted):
-    async def hand_over(self):
-        await asyncio.sleep(8)
-        return self.words
-
-
-@pytest.mark.parametrize(
-    ("method", "error"),
-    [("plain", "store"), ("awaited", "call"), ("reentrant", "callee's call"), ("awaited", "group")],
+from .test_merges import (
+    AssignsLast,
+    Merges,
+    MergesInMemory,
+    NeedsThePeer,
+    Terminates,
+    heal_with_unsaved,
+    lose_two_owners,
+    only,
+    park,
+    words,
 )
-@on_stage(Interrupted, HandsOverSlowly)
-async def test_a_failure_of_the_cluster_sends_the_state_to_reconcile(stage, method, error):
-    await stage.tell("save", "a")
-    await stage.tell("note", "b")
-    assert await stage.ask(method, error) == stage.all_are(quorate.RemoteError)
-    assert await words(stage) == stage.all_are(["a", "b"])
-    assert stage.world.offered == stage.all_are([["a", "b"]])
-    assert stage.world.rings == stage.all_are([[], ["a"]])
-
-
-@pytest.mark.parametrize("error", ["bug", "callee's bug", "group with a bug", "mistake"])
-@on_stage(Interrupted)
-async def test_any_other_error_is_a_crash(stage, error):
-    await stage.tell("save", "a")
-    await stage.tell("note", "b")
-    await stage.ask("plain", error)
-    assert await words(stage) == stage.all_are(["a"])
-    assert not stage.world.handed_over
-
-
-class WithoutReconcile(Failures, Probe):
-    pass
-
-
-@on_stage(WithoutReconcile)
-async def test_a_class_without_reconcile_crashes(stage):
-    await stage.tell("note", "b")
-    await stage.ask("plain", "store")
-    assert await words(stage) == stage.all_are([])
-    assert not stage.world.handed_over
 
 
 @pytest.mark.parametrize("fate", ["is lost", "is unconfirmed", "fails"])
@@ -108,19 +35,15 @@ async def test_a_checkpoint_that_fails_counts_once(stage, kind, fate):
     next_write(stage.sim.node(FIRST).store, b"s", fate, only=lambda put: b"doubt" in put.value)
     assert await stage.ask("save", "doubt") == {key: quorate.RemoteError}
     await stage.sim.run_for(3)
-    assert await words(stage) == {key: ["a", "doubt"]}
+    assert await words(stage) == {key: ["a"] if fate == "fails" else ["a", "doubt"]}
 
 
 class Polls(Merges):
     async def run(self):
         while self.world.broken != "peer":  # noqa: ASYNC110 -- as a poller does
             await asyncio.sleep(1)
-        self.words.append(f"~{self.fence}")
-        raise ERRORS["call"]()
-
-    async def _merged(self):
-        await asyncio.sleep(0.5)
-        await self._commit()
+        self.words.append("half")
+        raise quorate.CallTimeout("no reply")
 
 
 @pytest.mark.long
@@ -131,43 +54,7 @@ async def test_a_run_that_fails_at_each_start_displaces_no_state(stage):
     await stage.sim.run_for(150)
     stage.world.broken = None
     await stage.sim.run_for(70)
-    for some in (await words(stage)).values():
-        assert some[0] == "a" and len(set(some)) == len(some) < MISSING_LIMIT
-
-
-class NeedsThePeer(Failures, Merges):
-    async def reconcile(self, parked):
-        if self.world.broken == "peer":
-            self.plain("call")
-        await super().reconcile(parked)
-
-
-@pytest.mark.long
-@on_stage(Interrupted, NeedsThePeer)
-async def test_an_object_that_is_interrupted_again_and_again_piles_up_no_states(stage):
-    node, stage.world.broken = stage.sim.node(FIRST), "peer"
-
-    async def use(one):
-        for number in range(2 * MISSING_LIMIT):
-            await stage.call(one, "note", f"{number:02}", within=600)
-            with pytest.raises(quorate.RemoteError):
-                await stage.call(one, "plain", "call", within=600)
-
-    using = asyncio.ensure_future(stage.each(use))
-    await stage.sim.run_for(200)
-    assert node.singletons.parked() < MISSING_LIMIT
-    assert len(node.store.peek_range(ENTITIES).value) < 2 * MISSING_LIMIT
-    stage.world.broken = None
-    await using
-    await stage.sim.run_for(70)
-    assert await words(stage) == stage.all_are([f"{number:02}" for number in range(2 * MISSING_LIMIT)])
-
-
-async def heal_with_unsaved(stage, word="living"):
-    await park(stage)
-    await stage.pin(SECOND)
-    await stage.tell("note", word)
-    stage.sim.heal()
+    assert await words(stage) == stage.all_are(["a"])
 
 
 class FailsMidway(Merges):
@@ -176,33 +63,21 @@ class FailsMidway(Merges):
             self.fail()
 
 
-class Releases(FailsMidway):
-    async def hand_over(self):
-        await asyncio.sleep(0.1)
-        return vars(self).pop("words")
+class FailsBeforeItTerminates(FailsMidway, Terminates):
+    pass
 
 
-class StartsOnlyOnce(Merges):
-    def take_over(self, state):
-        if "words" in vars(self):
-            self.fail()
-        super().take_over(state)
-
-
-class CannotHandOver(Merges):
-    def hand_over(self):
-        return self.fail() if "living" in self.words else self.words
-
-
-@on_stage(FailsMidway, Releases, StartsOnlyOnce, CannotHandOver)
-async def test_a_hook_that_fails_in_a_merge_loses_neither_state(stage):
+@on_stage(FailsMidway, FailsBeforeItTerminates)
+async def test_a_merge_that_fails_loses_neither_state(stage, caplog):
+    caplog.set_level("INFO", "quorate.registry")
     await heal_with_unsaved(stage)
     await stage.sim.run_for(20)
     assert await words(stage) == stage.all_are(["a", "living", "parked"])
+    assert caplog.text.count("has merged the state that was parked on") == len(stage.subjects)
 
 
 @pytest.mark.long
-@on_stage(FailsMidway)
+@on_stage(FailsMidway, copy_every_s=60)
 async def test_a_state_that_is_too_large_for_a_checkpoint_survives_a_failed_merge(stage):
     only(stage, key := "singleton/FailsMidway")
     await heal_with_unsaved(stage, "l" * 1_200_000)
@@ -222,58 +97,6 @@ async def test_a_merge_is_saved_although_reconcile_makes_no_checkpoint(stage):
     assert stage.world.offered == stage.all_are([["a", "parked"]])
 
 
-class Ticks(MergesInMemory):
-    async def take_over(self, state):
-        super().take_over(state)
-        await self._commit()
-        self.handle_info("tick")
-
-    def handle_info(self, message):
-        self.world.rings[self.name].append(message)
-        self.process.send_after(1, self.pid, message)
-
-
-class Holds(Merges):
-    def take_over(self, state):
-        super().take_over(state)
-        self.world.rings[self.name].append("acquires")
-
-    def terminate(self, reason):
-        self.world.rings[self.name].append("releases")
-
-
-class WaitsForItself(Merges):
-    async def take_over(self, state):
-        await vars(self).setdefault("lock", asyncio.Lock()).acquire()
-        super().take_over(state)
-
-
-@on_stage(Ticks, Holds, WaitsForItself)
-async def test_a_merge_doubles_nothing_that_only_an_exit_releases(stage):
-    await heal_with_unsaved(stage)
-    await stage.sim.run_for(20)
-    assert not any("acquires acquires" in " ".join(some) for some in stage.world.rings.values())
-    stage.world.rings.clear()
-    await stage.sim.run_for(10)
-    assert [len(ticks) for ticks in stage.world.rings.values()] == [10, 10, 10]
-    assert await words(stage) == stage.all_are(["a", "living", "parked"])
-
-
-class AsksInHandOver(Failures, FailsMidway):
-    def hand_over(self):
-        if "living" in self.words and not self.world.rings[self.name]:
-            self.world.rings[self.name].append("asked")
-            self.plain("call")
-        return self.words
-
-
-@on_stage(AsksInHandOver)
-async def test_a_merge_waits_if_the_cluster_fails_hand_over(stage):
-    await heal_with_unsaved(stage)
-    await stage.sim.run_for(25)
-    assert await words(stage) == stage.all_are(["a", "living", "parked"])
-
-
 class Overlaps(Merges):
     @quorate.reentrant
     async def think(self):
@@ -291,32 +114,120 @@ async def test_short_calls_that_always_overlap_neither_fail_nor_keep_a_merge_out
         assert await words(stage) == stage.all_are(["a", "living", "parked"])
 
 
-class SavesInRun(FailsMidway):
+@pytest.mark.long
+@pytest.mark.parametrize("fate", ["is lost", "is unconfirmed", "fails"])
+@pytest.mark.parametrize("style", ["Merges", "AssignsLast"])
+@pytest.mark.parametrize("kind", ["singleton", "entity"])
+@on_stage(Merges, AssignsLast)
+async def test_a_failed_save_of_a_merge_loses_and_doubles_nothing(stage, kind, style, fate):
+    only(stage, key := f"{kind}/{style}")
+    await heal_with_unsaved(stage)
+    store = stage.sim.node(SECOND).store
+    write = next_write(store, b"s", fate, only=lambda put: b"living" in put.value and b"parked" in put.value)
+    await stage.sim.run_for(30)
+    assert write.count == 1
+    assert await words(stage) == {key: ["a", "living", "parked"]}
+
+
+class ChangesAndFails(Terminates):
+    async def reconcile(self, parked):
+        if self.world.broken == "merge":
+            self.words.append("half")
+            self.fail()
+        await super().reconcile(parked)
+
+
+class FailsBesideASavingTask(Terminates):
     async def run(self):
         while True:
             await asyncio.sleep(0.1)
             await self._commit()
 
-    async def _merged(self):
-        await asyncio.sleep(0.5)
-        await super()._merged()
+    async def reconcile(self, parked):
+        if self.world.broken == "merge":
+            self.words.append("half")
+            await asyncio.sleep(0.5)
+            self.fail()
+        await super().reconcile(parked)
 
 
 @pytest.mark.long
-@on_stage(SavesInRun)
-async def test_run_cannot_save_a_merge_that_then_fails(stage):
+@on_stage(ChangesAndFails, FailsBesideASavingTask)
+async def test_the_repeats_of_a_failing_merge_leave_none_of_its_changes(stage):
+    stage.world.broken = "merge"
     await heal_with_unsaved(stage)
-    await stage.sim.run_for(20)
-    assert await words(stage) == stage.all_are(["a", "living", "parked"])
+    notes = [f"{number:02}" for number in range(12)]
+    for note in notes:
+        await stage.sim.run_for(10)
+        await stage.tell("note", note)
+    stage.world.broken = None
+    await stage.sim.run_for(70)
+    assert await words(stage) == stage.all_are([*notes, "a", "living", "parked"])
+
+
+class StartsSlowly(MergesInMemory):
+    async def take_over(self, state):
+        super().take_over(state)
+        await asyncio.sleep(3)
+
+
+@pytest.mark.long
+@on_stage(Terminates, StartsSlowly)
+async def test_a_merge_costs_no_restart_while_a_later_state_is_missing(stage):
+    await lose_two_owners(stage)
+    await stage.sim.run_for(120)
+    assert await words(stage) == stage.all_are(["a", "parked", "third"])
+    assert not stage.world.tries
+
+
+class TakesBack(Terminates):
+    """Its state is a number, in a list. A change can so cancel a merge out."""
+
+    def add(self, amount):
+        self.words = [sum(self.words) + amount]
+
+    def total(self):
+        return sum(self.words)
+
+    async def add_and_save(self, amount):
+        self.add(amount)
+        await self._commit()
+
+    async def reconcile(self, parked):
+        if self.world.broken == "second":
+            self.world.broken = None
+            self.world.sim.isolate(SECOND)
+        self.add(sum(parked.state) - sum(parked.base or []))
+        await self._commit()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["singleton", "entity"])
+@on_stage(TakesBack)
+async def test_a_state_that_equals_its_checkpoint_after_a_merge_is_parked(stage, kind):
+    only(stage, key := f"{kind}/TakesBack")
+    await stage.tell("add_and_save", 10)
+    await stage.tell("add", 1)
+    stage.sim.isolate(FIRST)
+    await stage.until_on(SECOND)
+    await stage.tell("add", -1)
+    stage.world.broken = "second"
+    stage.sim.heal()
+    await stage.until_on(FIRST)
+    stage.sim.heal()
+    await stage.sim.run_for(40)
+    assert await stage.ask("total") == {key: 10}
 
 
 async def stop_with_unmerged(stage, *, paused, drain_s=10):
+    """The first worker stops with a parked state that `reconcile` has refused so far."""
     only(stage, "singleton/NeedsThePeer")
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("note", "b")
     stage.world.broken = "peer"
-    for word in "ab":
-        await stage.tell("note", word)
-        await stage.ask("plain", "call")
-    await stage.tell("note", "c")
+    stage.sim.heal()
+    await stage.sim.run_for(15)
     if paused:
         await stage.steer("pause")
     await stage.sim.stop(FIRST, drain_s=drain_s)
@@ -331,12 +242,12 @@ async def test_a_node_without_a_disk_leaves_unmerged_states_in_the_store(stage, 
     await stage.sim.run_for(pause_s)
     await stage.steer("resume")
     await stage.sim.run_for(70)
-    assert await words(stage) == stage.all_are(["a", "b", "c"])
+    assert await words(stage) == stage.all_are(["a", "b", "parked"])
     assert not stage.sim.node(SECOND).store.peek_range(b"sl/").value
     assert "may be lost" not in caplog.text
     await stage.start(FIRST)
     await stage.sim.run_for(20)
-    assert stage.world.offered == stage.all_are([["a"], ["b"]])
+    assert stage.world.offered == stage.all_are([["a", "parked"]])
 
 
 @pytest.mark.long
