@@ -41,6 +41,7 @@ from .monitoring.job_census import JobCensus, JobCounts
 from .monitoring.peer_traffic import PeerTraffic, lasting_name
 from .monitoring.troubles import list_troubles
 from .node import Node
+from .operations.parked import count_at_risk
 from .operations.pools import STAGES, boots_fail, is_runner
 from .pools.status import PoolStatus
 
@@ -72,7 +73,9 @@ GAUGES = {
     "singletons_failing": "The number of singletons and shards whose last start has failed.",
     "singletons_paused": "The number of paused singletons.",
     "outboxes_failing": "The number of objects on the node that have a failing or refused message in their outbox.",
-    "states_parked": "The number of states that are parked on the node. A shard of entities counts as one.",
+    "oldest_unsaved_seconds": "The age of the oldest change that an object on the node has not saved yet; 0 if there is none.",
+    "save_overdue_seconds": "By how much the oldest unsaved change is older than the longest period of saves among the node's classes: 5 s, or a `copy_every_s`.",
+    "states_parked": "The number of states that are parked on the node, and may have acknowledged changes. A shard of entities counts as one.",
     "states_dropped_lately": "States dropped in the whole cluster, also by nodes that have stopped, until an hour after the last drop for that reason.",
     "lock_longest_hold_seconds": "For how long the oldest lock in the cluster has been held; 0 if none is held.",
     "lock_longest_wait_seconds": "For how long the oldest waiter for a lock in the cluster has waited; 0 if none waits.",
@@ -278,7 +281,9 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "singletons_failing": len(tally.failing),
         "singletons_paused": len(tally.paused),
         "outboxes_failing": len(singletons.catalog.site.post.failing),
-        "states_parked": singletons.survey.keeper.count(),
+        "oldest_unsaved_seconds": vitals.oldest_unsaved_s,
+        "save_overdue_seconds": vitals.save_overdue_s,
+        "states_parked": count_at_risk(singletons.survey.keeper),
         "lock_longest_hold_seconds": names.longest_hold_s(),
         "lock_longest_wait_seconds": names.longest_wait_s(),
         "ownership_changes": tally.ownerships_ended,

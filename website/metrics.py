@@ -68,7 +68,7 @@ SUBJECTS = [
     ),
     Subject(
         "Unsaved states",
-        "states_*",
+        "states_* oldest_unsaved_seconds save_overdue_seconds",
         "See [Parked and dropped states](rules-monitoring.md#parked-and-dropped-states), which also lists the values of `reason`.",
     ),
     Subject(

@@ -8,6 +8,7 @@ from typing import Any
 
 SLOW_S = 0.25
 SKEW_S = 1.0
+OVERDUE_S = 60.0  # of a save
 BEHIND = 1000  # entries
 FREE_BYTES = 512 << 20  # besides the room for two snapshots
 MAILBOX = 100  # messages
@@ -22,6 +23,7 @@ _RULES: dict[str, tuple[str, Callable[[Any, Row], object]]] = {
         "little free disk on {}",
         lambda value, row: value < FREE_BYTES + 2 * (row["snapshot_bytes"] or 0),
     ),
+    "oldest_unsaved_s": ("overdue saves on {}", lambda _, row: row["save_overdue_s"] > OVERDUE_S),
     "skew_s": ("clock skew on {}", lambda value, _: abs(value) > SKEW_S),
     # Nodes answer at different moments, so in a busy cluster one that is ready may seem to be far behind.
     "behind": ("{} far behind", lambda value, row: value >= BEHIND and row["problem"]),

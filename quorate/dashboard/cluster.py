@@ -32,6 +32,8 @@ _VITALS = (
     "snapshot_bytes",
     "snapshot_index",
     "free_disk_bytes",
+    "oldest_unsaved_s",  # 0.7.0 has neither this nor the next
+    "save_overdue_s",
 )
 
 Pulse = Mapping[str, Any]

@@ -11,7 +11,7 @@ from quorate.operations.objects import Target
 from quorate.operations.parked import EVENTS_SHOWN, Row
 from quorate.registry.records.state_events import Step
 
-from .cluster import CRITICAL, OK, WARNING, Cluster
+from .cluster import CRITICAL, OK, PLAIN, WARNING, Cluster
 from .names import Names
 from .peers import Peer
 
@@ -85,7 +85,10 @@ class ParkedStates:
         for answer in answers.values():
             for one in answer["here"]:
                 text = f"a state {'is' if one['certain'] else 'may be'} parked on {short(one['node'])}"
-                rows.append(_waiting_row(one["since"], text, _waits_for(one, "an owner")))
+                if one.get("is_spare"):
+                    rows.append(_waiting_row(one["since"], text, "all acknowledged changes are saved", PLAIN))
+                else:
+                    rows.append(_waiting_row(one["since"], text, _waits_for(one, "an owner")))
         # A node without a session may have an old copy of the store.
         informed = [answer for node, answer in answers.items() if self._pulses[node]["session"]]
         for one in informed[0]["in_store"] if informed else ():
@@ -99,11 +102,12 @@ class ParkedStates:
 
 
 def _waits_for(state: Row, taker: str) -> str:
+    """Only 0.7.0 and earlier have parked interrupted states."""
     return "it was interrupted, and waits for reconcile" if state["interrupted"] else f"it waits for {taker}"
 
 
-def _waiting_row(since: float | None, text: str, reason: str) -> Row:
-    return {"at": since, "level": WARNING, "text": text, "reason": reason}
+def _waiting_row(since: float | None, text: str, reason: str, level: str = WARNING) -> Row:
+    return {"at": since, "level": level, "text": text, "reason": reason}
 
 
 def _latest(events: list[Row]) -> list[Row]:

@@ -342,6 +342,7 @@ class Drawing:
             (">loop", _figure("loop_delay_s", _seconds)),
             (">fsync", _figure("fsync_p99_s", _seconds)),
             (">behind", _figure("behind")),
+            (">unsaved", _figure("oldest_unsaved_s", age_text)),
             (">skew", _figure("skew_s", _seconds)),
             (">session", lambda row: _seconds(row["session_left_s"])),
             *([grace] if any(row["grace_s"] for row in data["rows"]) else []),

@@ -15,7 +15,7 @@ from quorate.registry.records.directory import Directory
 from quorate.registry.records.drops import decode_drops
 from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED
 from quorate.registry.records.keys import DROPS, TROUBLES, encode_name, holds_singletons, is_partition
-from quorate.registry.records.state_events import WHY_DROPPED, Drop
+from quorate.registry.records.state_events import Drop
 from quorate.registry.records.troubles import (
     CANCELLED,
     CRASH,
@@ -59,6 +59,17 @@ _TITLES = {
     OVERFULL: "the newest nodes run too much of {}",
 }
 _RETRY_OR_DROP = "then retry or drop the message, in the view Entities or with `quorate outbox`."
+_DROP_CURES: dict[str, str] = {  # by the reason, because each release stores its own words for it
+    Drop.CRASH: "Changes since the last copy are lost. Fix the error, or declare it with @quorate.raises. Without copy_every_s, "
+    "a crash loses no acknowledged change.",
+    Drop.EXIT: "Changes since the last copy are lost. Await checkpoint() before the exit, use retire(), or remove copy_every_s.",
+    Drop.HAND_OVER: "Fix hand_over, or the work that keeps the object from stopping. The node's log says which. To lose nothing "
+    "then, remove copy_every_s, or keep all that a Durable needs in its state.",
+    Drop.UNSAVABLE: "Make the state smaller, or export its types. The node's log has the error.",
+    Drop.NO_RECONCILE: "The state needed a merge. Define reconcile(). In a Durable, keep all that it needs in its state instead.",
+    Drop.EXPIRED: "If that node returns with a parked state, its log says where the state is kept.",
+}
+_APPLY_BY_HAND = "The node's log has the state, or names its file. Apply its changes by hand."
 _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
     CRASH: {
         "ResultLost": "The method has run, but its result does not reach the caller. Export the result's type on both nodes, "
@@ -66,25 +77,6 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
         "": "Fix the method; the node's log has the traceback. If the error is meant for the caller, declare it with "
         "@quorate.raises. If an outbox should keep trying, raise quorate.Retry instead. "
         "`quorate trace` shows the messages that cause it.",
-    },
-    DROP: {
-        WHY_DROPPED[
-            Drop.CRASH
-        ]: "Changes since the last checkpoint are lost. Fix the error, or declare it with @quorate.raises.",
-        WHY_DROPPED[
-            Drop.EXIT
-        ]: "Changes since the last checkpoint are lost. Save one before the exit, or use retire().",
-        WHY_DROPPED[
-            Drop.HAND_OVER
-        ]: "Fix hand_over, or the work that keeps the object from stopping. The node's log says which.",
-        WHY_DROPPED[
-            Drop.UNSAVABLE
-        ]: "Make the state smaller, or export its types. The node's log has the error.",
-        WHY_DROPPED[Drop.NO_RECONCILE]: "Define reconcile(), or save a checkpoint before each reply.",
-        WHY_DROPPED[
-            Drop.EXPIRED
-        ]: "If that node returns with a parked state, its log says where the state is kept.",
-        "": "The node's log has the state, or names its file. Apply its changes by hand.",
     },
     HANG: {
         "": "The object handles no other message meanwhile. Give what the method awaits a timeout, or do long work in a job or "
@@ -227,7 +219,6 @@ def _of_job(directory: Directory, job: JobStatus) -> Trouble:
 
 def _described(one: Trouble, nodes: list[str]) -> dict[str, Any]:
     what = ".".join(filter(None, (one.of, one.method)))
-    cures = _CURES.get(one.kind, {})  # a later release may know more kinds
     return {
         "kind": one.kind,
         "class": one.of,
@@ -245,5 +236,12 @@ def _described(one: Trouble, nodes: list[str]) -> dict[str, Any]:
         "error": one.error,
         "private": bool(nodes),
         "where": one.where,
-        "cure": next((cure for start, cure in cures.items() if one.brief.startswith(start)), ""),
+        "cure": _cure(one),
     }
+
+
+def _cure(one: Trouble) -> str:
+    if one.kind == DROP:
+        return _DROP_CURES.get(one.method, _APPLY_BY_HAND)
+    cures = _CURES.get(one.kind, {})  # a later release may know more kinds
+    return next((cure for start, cure in cures.items() if one.brief.startswith(start)), "")

@@ -5,7 +5,9 @@ from dataclasses import dataclass
 from quorate.consensus import Store
 from quorate.consensus.engines.kinds import is_replica
 from quorate.core import Runtime
-from quorate.registry import Singletons
+from quorate.registry import Singleton, Singletons
+from quorate.registry.singletons.shards.saves import SAVE_S
+from quorate.registry.singletons.shards.site import Site
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +27,10 @@ class Vitals:
     * `free_disk_bytes`: the free space for the data directory, as of a few seconds ago.
     * `session_left_s`: for how long the session is certainly alive without another keepalive; 0 if there is none.
     * `memory_bytes`: the resident size of the operating system process. Only on Linux, and not in a simulation.
+    * `oldest_unsaved_s`: the age of the oldest change that an object on this node has not saved yet; 0 if there is none.
+      It covers the classes with `hand_over`, except `Durable` ones. With `copy_every_s`, any message counts as a change.
+    * `save_overdue_s`: by how much that age exceeds the longest period of saves among the node's classes, which is 5 s or a
+      `copy_every_s`. So a save is late by at least this time.
     """
 
     loop_delay_s: float | None = None
@@ -38,6 +44,8 @@ class Vitals:
     free_disk_bytes: int | None = None
     session_left_s: float | None = None
     memory_bytes: int | None = None
+    oldest_unsaved_s: float | None = None
+    save_overdue_s: float | None = None
 
 
 def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | None) -> Vitals:
@@ -46,6 +54,8 @@ def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | No
         return Vitals()
     status = store.status()
     log = store.log_stats() if is_replica(store) else None
+    site = singletons.catalog.site
+    unsaved_s = site.saves.oldest_s()
     return Vitals(
         loop_delay_s=singletons.loop_delay_s(),
         fsync_p99_s=log.sync_p99_s if log else None,
@@ -58,4 +68,12 @@ def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | No
         free_disk_bytes=runtime.disk.free_bytes() if runtime.disk is not None else None,
         session_left_s=max(0.0, store.session.valid_for_s()),
         memory_bytes=runtime.resident_bytes() if runtime.resident_bytes is not None else None,
+        oldest_unsaved_s=unsaved_s,
+        save_overdue_s=max(0.0, unsaved_s - _longest_period_s(site)),
     )
+
+
+def _longest_period_s(site: Site) -> float:
+    """The longest time for which a class of this node leaves a change unsaved on purpose."""
+    kinds = [kind for kind in site.node.exports.servers().values() if issubclass(kind, Singleton)]
+    return max((kind.copy_every_s or SAVE_S for kind in kinds), default=SAVE_S)

@@ -15,6 +15,12 @@ EVENTS_SHOWN = 20  # of one object
 Row = dict[str, Any]
 
 
+def count_at_risk(keeper: Keeper) -> int:
+    """The number of states that are parked here, without the spare ones, whose loss costs no acknowledged change."""
+    spare = sum(one.is_spare for states in keeper.parking.states.values() for one in states.values())
+    return keeper.count() - spare
+
+
 def state_events(keeper: Keeper) -> list[Row]:
     """The latest events of all objects. Similar ones are counted together."""
     return [
@@ -55,6 +61,7 @@ def _here(keeper: Keeper, address: Address) -> Iterator[Row]:
                 "since": parked.since or None,
                 "interrupted": objects[key],
                 "certain": not is_opaque,
+                "is_spare": parked.is_spare,  # 0.7.0 has none
             }
 
 
@@ -66,7 +73,8 @@ def _in_store(keeper: Keeper, address: Address) -> Iterator[Row]:
 
 
 def _missing(keeper: Keeper, shard: bytes) -> list[str]:
-    histories = keeper.histories
-    if not description_of(keeper.site.kind_of(shard)).hands_over:
+    """The earlier owners that may have acknowledged changes. A class that saves before it replies leaves none."""
+    description = description_of(keeper.site.kind_of(shard))
+    if description.saves_first or not description.hands_over:
         return []
-    return [one.node for one in histories.coming(shard)]
+    return [one.node for one in keeper.histories.coming(shard)]

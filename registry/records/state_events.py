@@ -26,7 +26,11 @@ class Step(StrEnum):
 
 
 class Drop(StrEnum):
-    """Why a state is dropped. The values are labels of a metric."""
+    """Why a state is dropped. The values are labels of a metric, and are stored in the record of drops.
+
+    `CRASH`, `EXIT` and `HAND_OVER` need a memory that is ahead of its copy. So they occur only with `copy_every_s`, or in a
+    `Durable` with `hand_over`. A node of 0.7.0 reports them for any class with `hand_over`.
+    """
 
     CRASH = "crash"
     EXIT = "exit"
@@ -40,9 +44,9 @@ class Drop(StrEnum):
 
 
 WHY_DROPPED = {
-    Drop.CRASH: "the object has crashed",
-    Drop.EXIT: "the object has exited without hand_over",
-    Drop.HAND_OVER: "hand_over has failed or has not ended in time",
+    Drop.CRASH: "the object has crashed between two copies of its state",
+    Drop.EXIT: "the object has exited between two copies of its state",
+    Drop.HAND_OVER: "the object was stopped in the middle of its work, or hand_over has failed",
     Drop.UNSAVABLE: "the state is too large or cannot be encoded",
     Drop.NO_RECONCILE: "the class has no reconcile",
     Drop.NO_BASE: "the base for a merge is not known",

@@ -182,6 +182,7 @@ function nodes(page, data) {
     ["Loop delay", measured("loop_delay_s", seconds), "num"],
     ["Fsync p99", measured("fsync_p99_s", seconds), "num"],
     ["Behind", measured("behind", number), "num"],
+    ["Unsaved", measured("oldest_unsaved_s", age), "num"],
     ["Clock skew", measured("skew_s", seconds), "num"],
     ["Session left", (row) => seconds(row.session_left_s), "num"],
     ...(data.rows.some((row) => row.grace_s) ? [["Grace", (row) => (row.grace_s ? `${row.grace_s} s` : "–"), "num"]] : []),

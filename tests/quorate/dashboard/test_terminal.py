@@ -48,7 +48,7 @@ async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failu
         "singletons": "fence phase since restarts mailbox saved",
         "jobs": "job schedule state last result took next",
         "entities": "There are no entities.",
-        "nodes": "node state role version owned loop fsync behind skew session",
+        "nodes": "node state role version owned loop fsync behind unsaved skew session",
         "processes": "class status mailbox loop memory",
         "ring": "If a node joins:",
         "store": "behind fsync log snapshot free disk",

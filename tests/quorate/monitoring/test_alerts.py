@@ -50,6 +50,8 @@ HEALTHY = {
     "quorate_store_term": "3x60",
     "quorate_job_late_seconds": "0x60",
     "quorate_job_failed": "0x60",
+    "quorate_oldest_unsaved_seconds": "4x60",
+    "quorate_save_overdue_seconds": "0x60",
     "quorate_pool_failing": "0x60",
     "quorate_replica_running": "1x60",
     "quorate_loop_delay_seconds": "0.01x60",
@@ -70,6 +72,7 @@ FAILOVER = {
     "quorate_store_term": "3x58 4 4",
     "quorate_trouble": "_x57 1 1 stale",
     "quorate_job_late_seconds": "0x58 70 0",
+    "quorate_save_overdue_seconds": "0x58 70 0",
     "quorate_replica_running": "1x56 0 0 1 1",
     "quorate_loop_delay_seconds": "0x58 4 0",
 }
@@ -90,6 +93,11 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_job_late_seconds": "0+60x60"}, ["JobLate"]),
     ({"quorate_job_failed": "1x60"}, ["JobFailed"]),
     ({"quorate_trouble": "1x60"}, ["KeepsFailing"]),
+    (
+        {"quorate_oldest_unsaved_seconds": "5+60x60", "quorate_save_overdue_seconds": "0+60x60"},
+        ["SavesOverdue"],
+    ),
+    ({"quorate_oldest_unsaved_seconds": "0+60x9 " * 7}, []),  # copy_every_s = 600
     ({"quorate_states_dropped_total": "0x50 1x9"}, ["StateDropped"]),
     ({"quorate_states_dropped_total": "3x60"}, []),
     ({"quorate_states_dropped_lately": "_x50 1x9"}, ["StateDropped"]),  # before the first scrape

@@ -7,14 +7,19 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import quorate
+from quorate.consensus import Put
 from quorate.jepsen_like import Simulation, simulate
 from quorate.metrics import NodeCollector
 from quorate.monitoring.troubles import list_troubles
+from quorate.registry.records.drops import DropEntry, encode_drops
 from quorate.registry.records.failures import WINDOW_S
 from quorate.registry.records.keys import DROPS
+from quorate.registry.records.troubles import DROP, Failure, Trouble
 
 
 class Table(quorate.Singleton[bytes], name="table"):
+    copy_every_s = 600
+
     def take_over(self, state):
         self.mistake = ""
 
@@ -22,6 +27,9 @@ class Table(quorate.Singleton[bytes], name="table"):
         if self.mistake == "raises":
             raise OSError("no state")
         return bytes(2_000_000) if self.mistake == "large" else b""
+
+    def reconcile(self, parked):
+        pass
 
     def spoil(self, mistake):
         self.mistake = mistake
@@ -109,7 +117,9 @@ def test_a_node_without_a_disk_records_what_it_takes_along():
 
 def test_a_drop_survives_a_kill_and_its_record_is_deleted_after_an_hour():
     async def story(sim):
-        (await table_on(sim, "n2")).cast(Table.fail)
+        table = await table_on(sim, "n2")
+        await table.call(Table.spoil, "")
+        table.cast(Table.fail)
         await sim.run_for(0.1)
         sim.kill("n2")
         sim.jump("n1", WINDOW_S - 10)
@@ -146,5 +156,27 @@ def test_many_drops_are_few_writes_and_are_all_counted_at_the_stop():
         sim.restart("n1")
         await sim.start("n1", (await sim.up("n1")).ready())
         assert await exported(sim, "n1") == {"crash": 40}
+
+    in_cluster(story, nodes=1)
+
+
+@pytest.mark.parametrize(
+    ("reason", "words", "cure"),
+    [
+        ("crash", "the object has crashed", "Fix the error"),
+        ("exit", "the object has exited without hand_over", "before the exit"),
+        ("hand_over", "hand_over has failed or has not ended in time", "Fix hand_over"),
+    ],
+)
+def test_a_drop_in_the_words_of_0_7_0_is_listed_with_its_cure(reason, words, cure):
+    async def story(sim):
+        node = sim.node("n1")
+        await node.ready()
+        at = node.runtime.clock.wall()
+        trouble = Trouble(DROP, "table", reason, [], False, 1, False, 1, at, at, *Failure(words, words))
+        await node.store.txn([], [Put(DROPS, encode_drops([DropEntry("old", 1, trouble)]))])
+        (one,) = list_troubles(node.store, node.singletons.survey.directory, None)
+        assert one["brief"] == words and cure in one["cure"]
+        assert await exported(sim, "n1") == {reason: 1}
 
     in_cluster(story, nodes=1)

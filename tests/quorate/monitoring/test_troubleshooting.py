@@ -278,10 +278,48 @@ async def a_message_is_not_delivered(cluster: Cluster, patch: pytest.MonkeyPatch
         await cluster.type_next_block()
 
 
+async def saves_are_overdue(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    class Album(quorate.Singleton[bytes], name="album"):
+        copy_every_s = 0.1
+
+        def take_over(self, state: bytes | None) -> None:
+            self.photos = state or b""
+
+        def hand_over(self) -> bytes:
+            return self.photos
+
+        def reconcile(self, parked: quorate.Parked[bytes]) -> None:
+            pass
+
+        def outgrow_the_store(self) -> None:
+            self.photos = bytes(2_000_000)
+
+    voters = list(cluster.voters.values())
+    async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Album]) as node:
+        await node.ready(timeout_s=PATIENCE_S)
+        await node.entity(Album, "ada").within(PATIENCE_S).call(Album.outgrow_the_store)
+        async with asyncio.timeout(PATIENCE_S):
+            while (node.vitals().save_overdue_s or 0) < 1:
+                await asyncio.sleep(0.1)
+        await node.entity(Album, "ada").within(PATIENCE_S).call(Album.retire)
+        assert node.vitals().oldest_unsaved_s == 0
+
+
 async def a_state_was_dropped(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     class Tab(quorate.Singleton[int], name="tab"):
+        copy_every_s = 600
+
+        def take_over(self, state: int | None) -> None:
+            pass
+
         def hand_over(self) -> int:
             return 1
+
+        def reconcile(self, parked: quorate.Parked[int]) -> None:
+            pass
+
+        def order(self) -> None:
+            pass
 
         def leave(self) -> None:
             raise quorate.Exit("normal", reply=None)
@@ -289,6 +327,7 @@ async def a_state_was_dropped(cluster: Cluster, patch: pytest.MonkeyPatch) -> No
     voters = list(cluster.voters.values())
     async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Tab]) as node:
         await node.ready(timeout_s=PATIENCE_S)
+        await node.entity(Tab, "ada").within(PATIENCE_S).call(Tab.order)
         await node.entity(Tab, "ada").within(PATIENCE_S).call(Tab.leave)
         await cluster.type_next_block()
 
