@@ -22,10 +22,20 @@ def fields(record: logging.LogRecord) -> tuple[Any, ...]:
 
 
 class Talker(quorate.Singleton[None]):
+    copy_every_s = 600  # so a crash drops a state
+    has_talked = False
+
+    def take_over(self, state: None) -> None:
+        pass
+
+    def reconcile(self, parked: quorate.Parked[None]) -> None:
+        pass
+
     async def talk(self) -> tuple[int, quorate.Pid]:
         async def in_task() -> None:
             app.warning("in a task")
 
+        self.has_talked = True
         app.warning("in a method")
         await asyncio.ensure_future(in_task())
         ours.warning("of the library, in the stack of a sender")
@@ -35,7 +45,8 @@ class Talker(quorate.Singleton[None]):
         raise ValueError
 
     def hand_over(self) -> None:
-        raise ValueError
+        if self.has_talked:
+            raise ValueError
 
 
 class Partitioned(Talker):

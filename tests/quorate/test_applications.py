@@ -76,9 +76,8 @@ class Job(quorate.Singleton[int]):
     def take_over(self, state: int | None) -> None:
         self.book.append(("job", "runs"))
 
-    def hand_over(self) -> int:
+    def terminate(self, reason: object) -> None:
         self.book.append(("job", "leaves"))
-        return 1
 
     def ping(self) -> bool:
         return True

@@ -31,8 +31,8 @@ class Place(quorate.Singleton[None], name="place"):
     def process_id(self):
         return os.getpid()
 
-    async def hand_over(self):
-        await asyncio.to_thread(say, "handed over")
+    async def terminate(self, reason):
+        await asyncio.to_thread(say, "handed over" if reason == "saved" else f"ended: {reason}")
 
 cluster = quorate.start(exports=[Place], store="sqlite://quorate.db", preset="wan")
 place = cluster.entity(Place, "one").within(60)

@@ -96,7 +96,7 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
         assert f"1 on {c}, such as 'counter'" in capsys.readouterr().err
         copy.append("--force")
     assert main(copy) == DONE
-    assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 1 + drained
+    assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 2  # it has saved before its reply
     assert main(["store", "copy", str(tmp_path / "new"), str(tmp_path / "next"), "--name", a]) == DONE
     assert ("earlier owners" in capsys.readouterr().err) != drained
 

@@ -8,7 +8,7 @@ MESSAGE_S = 10
 
 
 class Worker(quorate.Singleton, name="worker"):
-    """Keeps its jobs only by `hand_over`, so an aborted message empties it."""
+    """Keeps its jobs by `hand_over`, so an aborted message loses its job."""
 
     def take_over(self, state):
         self.done = state or []

@@ -23,6 +23,8 @@ WITHOUT_LINK = [(NONE, NONE), (NONE, LINKED), (LINKED, NONE)]
 
 
 class Text(Singleton[str]):
+    copy_every_s = 5  # so its state may be too large for the store
+
     def take_over(self, state):
         self.text = state or ""
 

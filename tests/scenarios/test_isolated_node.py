@@ -39,6 +39,13 @@ class Rare(Text, name="isolated-rare"):
     pass
 
 
+class Large(Text, name="isolated-large"):
+    copy_every_s = 5  # so its state may be too large for the store
+
+    def reconcile(self, parked):
+        self.text += parked.state.removeprefix(parked.base or "")
+
+
 class Counter(quorate.Durable, name="isolated-counter"):
     fields = fields(n=int)
 
@@ -195,11 +202,11 @@ async def test_all_entities_leave_and_new_ones_start_elsewhere(sim):
 @pytest.mark.long
 @simulated(3)
 async def test_loops_jobs_and_what_no_other_node_can_take_stay(sim):
-    shared = [Text, Sweeper, loop, job]
+    shared = [Text, Large, Sweeper, loop, job]
     await sim.boot("n3", exports=[*shared, Rare])
     await sim.start("n3", sim.node("n3").singleton(Name(Sweeper, "sweeper")))
     await sim.call("n3", "rare", kind=Rare)
-    await sim.call("n3", "large", "x" * CHECKPOINT_BYTES)
+    await sim.call("n3", "large", "x" * CHECKPOINT_BYTES, kind=Large)
     await sim.call("n3", "small")
     for name in ("n1", "n2"):
         await sim.boot(name, exports=shared)
@@ -210,7 +217,7 @@ async def test_loops_jobs_and_what_no_other_node_can_take_stay(sim):
     await sim.call("n1", "small")
     await sim.run_for(WITHIN_S)
     assert {name: sim.owner(name) for name in staying} == dict.fromkeys(staying, "n3")
-    assert await sim.call("n3", "large", "y") == "x" * 9 + "y"
+    assert await sim.call("n3", "large", "y", kind=Large) == "x" * 9 + "y"
     assert await sim.call("n3", "another rare one", "z", kind=Rare) == "z"
 
 

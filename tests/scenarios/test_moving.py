@@ -19,11 +19,16 @@ COOKIE = "only-for-the-tests-of-moving"
 class Notes(quorate.Singleton[bytes]):
     """Its state is too large for a checkpoint, so it is parked when its node stops."""
 
+    copy_every_s = 5
+
     def take_over(self, state):
         self.text = state or b""
 
     def hand_over(self):
         return self.text
+
+    def reconcile(self, parked):
+        self.text += parked.state.removeprefix(parked.base or b"")
 
     def append(self, size):
         self.text += bytes(size)

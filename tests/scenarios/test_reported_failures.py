@@ -28,7 +28,7 @@ ROOT = Path(__file__).parents[2]
 
 
 class Tally(Singleton[int]):
-    """Counts, and makes no checkpoints. `acts` has the fence of each step of `work`."""
+    """Counts. `acts` has the fence of each step of `work`."""
 
     starts: ClassVar[list[object]] = []
     acts: ClassVar[list[int]] = []
@@ -284,7 +284,7 @@ def test_the_death_of_a_node_restarts_only_its_own_singletons() -> None:
             sim.crash("n3")
             await sim.run_for(12)
             assert len(Tally.starts) == before.count("n3") > 0
-            assert await counts(refs) == [int(short != "n3") for short in before]
+            assert await counts(refs) == [1] * len(refs)
 
     simulate(main)
 

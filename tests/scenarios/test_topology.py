@@ -41,10 +41,9 @@ class Count(Singleton[int]):
     total = 0
 
     def take_over(self, state: int | None) -> None:
-        self.total = state or 0
+        self.total = 0 if state is None else state + 100  # shows each interruption
 
     def hand_over(self) -> int:
-        self.total += 100  # shows each interruption
         return self.total
 
     @idempotent

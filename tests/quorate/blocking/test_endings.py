@@ -32,7 +32,7 @@ def test_the_command_of_a_run_that_times_out_is_gone_before_the_next_run(program
 
 
 @pytest.mark.parametrize("kind", ["singleton", "entity"])
-def test_hand_over_finds_its_command_alive_and_the_next_owner_does_not(programs: Programs, kind: str) -> None:
+def test_terminate_finds_its_command_alive_and_the_next_owner_does_not(programs: Programs, kind: str) -> None:
     programs.write(
         command="import sys\nfrom tools import *\nhold(sys.argv[1])\nopen(sys.argv[2], 'w').close()\nwait()",
         script=HEAD
@@ -50,9 +50,9 @@ def test_hand_over_finds_its_command_alive_and_the_next_owner_does_not(programs:
             for name in ("own", "thread"):
                 await asyncio.to_thread(wait, f"{name}{self.fence}")
 
-        async def hand_over(self):
+        async def terminate(self, reason):
             await asyncio.gather(asyncio.sleep(0))
-            say("hands over with", self.command.returncode)
+            say("terminates with", self.command.returncode)
 
     async def main():
         for _ in range(2):
@@ -67,7 +67,7 @@ def test_hand_over_finds_its_command_alive_and_the_next_owner_does_not(programs:
     )
     node = programs.start("script.py", kind)
     assert node.wait(90) == 0, node.output()
-    assert set(re.findall("hands over with .*", node.output())) == {"hands over with None"}
+    assert set(re.findall("terminates with .*", node.output())) == {"terminates with None"}
     assert not re.search("TWO OWNERS|in a thread|Traceback", node.output()), node.output()
 
 

@@ -18,6 +18,9 @@ VIEWER = "ops"
 
 
 class Ledger(Singleton[int], name="Ledger"):
+    def take_over(self, state: int | None) -> None:
+        pass
+
     async def post(self) -> None:
         await self.checkpoint(1)
 

@@ -404,14 +404,25 @@ def test_what_keeps_failing_is_listed_and_leads_to_the_story_of_its_object(
     asyncio.run(main())
 
 
-def test_the_page_shows_parked_merged_and_dropped_states(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+class Album(Views, name="Album"):
+    size = 0
+
+    def take_over(self, state):
+        self.count = 0
+
+    def hand_over(self):
+        return bytes(self.size)
+
+    def outgrow_the_store(self):
+        self.size = 2_000_000
+
+
+def test_the_page_shows_parked_and_dropped_states(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack, async_playwright() as playwright:
             url, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=60.0, request_s=30.0)
             node = await stack.enter_async_context(
-                Node("shop@127.0.0.1", store=url, timing=timing, exports=[Views])
+                Node("shop@127.0.0.1", store=url, timing=timing, exports=[Album])
             )
             await node.ready()
             command = await asyncio.create_subprocess_exec(
@@ -424,23 +435,21 @@ def test_the_page_shows_parked_merged_and_dropped_states(
             page = await browser.new_page(viewport=VIEWPORT)
             await page.goto(await next_link(command))
             one, card = Tab(page), page.locator(".parked")
-            refs = {"ada": node.entity(Views, "ada"), "home": await node.singleton(Name(Views, "home"))}
+            refs = {"ada": node.entity(Album, "ada"), "home": await node.singleton(Name(Album, "home"))}
             for name, ref in refs.items():
-                await ref.call(Views.leave)
+                await one.view("now")
+                await ref.call(Album.add)
+                await ref.call(Album.leave)
                 await page.locator(".troubles a", has_text=name).click()
                 await expect(card).to_contain_text("a state was dropped on shop")
-                monkeypatch.setattr(Views, "merges", False)
-                await ref.call(Views.add)
-                with pytest.raises(RemoteError):
-                    await ref.call(Views.time_out)
-                await expect(card).to_contain_text(re.compile(r"since \d.*is parked.*waits for reconcile"))
-                await one.fits(f"parked-{name}")
-                monkeypatch.setattr(Views, "merges", True)
-                await expect(card).to_contain_text(
-                    re.compile("None is parked now.*a state was merged on shop")
-                )
-                await one.view("now")
-            await expect(page.locator("main")).to_contain_text(re.compile("(was|were) merged on shop"))
+            await refs["home"].call(Album.outgrow_the_store)
+            await node.singletons.pause("home")
+            await expect(card).to_contain_text(re.compile(r"since \d.*is parked.*waits for an owner"))
+            await one.fits("parked-home")
+            await node.singletons.resume("home")
+            await expect(card).to_contain_text(re.compile("a state was taken over on shop"))
+            await one.view("now")
+            await expect(page.locator("main")).to_contain_text("was taken over on shop")
             await one.fits("parked-events")
 
     asyncio.run(main())

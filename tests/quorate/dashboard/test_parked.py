@@ -14,6 +14,7 @@ pytestmark = pytest.mark.long
 
 
 class Views(quorate.Singleton[int], name="Views"):
+    copy_every_s = 600  # so its changes stay unsaved
     merges = True
 
     def take_over(self, state):
@@ -24,14 +25,11 @@ class Views(quorate.Singleton[int], name="Views"):
 
     def reconcile(self, parked):
         if not Views.merges:
-            self.time_out()
+            raise OSError("no merge")
         self.count += parked.state - (parked.base or 0)
 
     def add(self):
         self.count += 1
-
-    def time_out(self):
-        raise quorate.CallTimeout("no reply")
 
     def leave(self):
         raise quorate.Exit("normal", reply=None)
@@ -103,24 +101,26 @@ async def test_a_cut_shows_the_parked_states_and_the_heal_their_merges(sim, oper
     assert "'ada'" not in str(await Operator(sim, Names(b"secret")).data())
 
 
-def test_an_interrupted_state_is_shown_while_its_merge_fails(monkeypatch):
+def test_a_state_is_shown_while_its_merge_fails(monkeypatch):
     monkeypatch.setattr(Views, "merges", False)
 
     @operating(Views, Likes)
     async def story(sim, operator):
         refs = await used_on_c(sim, operator)
         before = (await operator.read())["at"]
-        for ref in refs:
-            with pytest.raises(quorate.RemoteError):
-                await sim.start(VIEWER, ref.call(Views.time_out))
-        await sim.run_for(5)
+        sim.isolate("c")
+        await sim.run_for(20)
+        await add(sim, refs)
+        sim.heal()
+        await sim.run_for(20)
         found = await cards(operator)
         in_store = ["a state from c is parked in the store"]
         assert [texts(one["waiting"]) for one in found] == [["a state is parked on c"], in_store, in_store]
+        reasons = [one["waiting"][0]["reason"] for one in found]
+        assert reasons == ["it waits for an owner", "it waits for reconcile", "it waits for reconcile"]
         for card in found:
-            assert before - 1 < card["waiting"][0]["at"] < before + 6
-            assert card["waiting"][0]["reason"] == "it was interrupted, and waits for reconcile"
-            assert card["events"][0]["text"] == "a state was not merged on c"
+            assert before < card["waiting"][0]["at"] < before + 45
+            assert "unmerged" in [one["kind"] for one in card["events"]]
 
     story()
 

@@ -276,14 +276,14 @@ def test_a_singleton_is_told_with_its_waits_checkpoints_crashes_and_moves(kind):
             "call crash()",
             error,
             f"crashes: it {error}",
-            "starts with the fence N and the state 4",
+            "starts with the fence N and the state 5",
         ]
         await sim.start(owner, sim.node(owner).drain())
         (told := await card.new()).remove("has stopped on this node")  # which may follow the next start
         assert told == [
-            "hands its state over 4",
+            "hands its state over 5",
             f"has moved here from {sim.full(owner)}",
-            "starts with the fence N and the state 4",
+            "starts with the fence N and the state 5",
         ]
 
     operated(test)()

@@ -124,11 +124,21 @@ class Unborn(quorate.Durable, name="Unborn"):
 
 
 class Leaky(quorate.Singleton[int], name="Leaky"):
+    copy_every_s = 600
+
     def take_over(self, state):
-        pass
+        self.leaks = False
 
     def hand_over(self):
-        raise OSError("no state")
+        if self.leaks:
+            raise OSError("no state")
+        return 0
+
+    def reconcile(self, parked):
+        pass
+
+    def leak(self):
+        self.leaks = True
 
 
 @quorate.only_one("mail/poller")
@@ -167,13 +177,14 @@ async def listed(operator, after_s=4):
 @operating(Leaky)
 async def test_a_state_that_a_deploy_has_dropped_is_listed_after_it(sim, operator):
     leaky = quorate.Name(Leaky, "bucket")
-    await sim.start(VIEWER, sim.node(VIEWER).singletons.get(leaky, pin=sim.full("b")))
+    ref = await sim.start(VIEWER, sim.node(VIEWER).singletons.get(leaky, pin=sim.full("b")))
+    await sim.start(VIEWER, ref.call(Leaky.leak))
     await sim.run_for(2)
     await sim.stop("b")
     sim.restart("b")
     (one,) = (await listed(operator, 15)).values()
     assert one["title"] == "a state of Leaky was dropped (hand_over)"
-    assert sim.full("b") in one["nodes"]  # the move back to its pin drops another
+    assert one["nodes"] == [sim.full("b")]
 
 
 @operated

@@ -56,8 +56,8 @@ FILES = {
             def process_id(self):
                 return os.getpid()
 
-            def hand_over(self):
-                say("handed over")
+            def terminate(self, reason):
+                say("handed over" if reason == "saved" else f"ended: {reason}")
     """,
     "shop/jobs.py": """
         import asyncio

@@ -102,7 +102,7 @@ class Probe(quorate.Singleton[None]):
     def crash(self) -> None:
         raise ValueError("broken")
 
-    async def hand_over(self) -> None:
+    async def terminate(self, reason: object) -> None:
         await asyncio.sleep(1)
 
     def handle_info(self, message: object) -> None:
@@ -376,7 +376,7 @@ def test_a_call_keeps_its_trace_when_a_node_that_does_not_trace_passes_it_on_in_
     async def main(sim: Simulation) -> None:
         ref = await singleton_on(sim, "n2")
         moving = asyncio.ensure_future(sim.node("n1").singletons.move("probe", sim.full("n3")))
-        await sim.run_for(0.5)  # `hand_over` is in progress
+        await sim.run_for(0.5)  # `terminate` is in progress
         with spans.start("request"):
             seen = await ref.call(Probe.plain)
         await moving
