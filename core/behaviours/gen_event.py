@@ -460,7 +460,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
         handler = entry.handler
         try:
             status = handler.format_status(ServerStatus(_attributes(handler), message, error))
-            shown = texts(status.state)
+            shown = texts(status)
         except BaseException as failure:  # noqa: BLE001 -- `format_status` may raise anything; nothing is shown then
             status = ServerStatus(reason=error)
             shown = {"state": f"(format_status raised {type(failure).__name__}: nothing is shown)"}

@@ -6,27 +6,26 @@ The `quorate` attribute of the record has "event": "crash" and these keys:
     initial_call            where its code begins
     reason                  the exception (its traceback is the record's `exc_info`)
     last_message            the message it was handling, as text with types in place of values; "None" if there was none
-    state                   the attributes of a server, each as text; None for other processes
+    state                   the type and size of each attribute of a server, as text; None for other processes
     links, supervisor       the pids that get an exit signal; the pid of its supervisor, or None
     mailbox, trap_exits     the number of waiting messages; whether it trapped exits
 
-The server's `format_status` can change the state, the last message and the reason, and nothing that it has removed is
-shown. Texts and containers are truncated, so that a large state does not delay the report. Supervisors log their own
-reactions. (https://www.erlang.org/doc/apps/stdlib/gen_server.html#c:format_status/1)
+The server's `format_status` can add values to the state, and change the last message and the reason. Nothing that it
+has removed is shown. Texts and containers are truncated, so that a large state does not delay the report.
+Supervisors log their own reactions. (https://www.erlang.org/doc/apps/stdlib/gen_server.html#c:format_status/1)
 
 Reporting never raises.
 """
 
 import reprlib
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from quorate.core.scheduling.call_context import CALL_CONTEXT
-from quorate.core.values.text import replace_surrogates, safe_repr
+from quorate.core.values.text import replace_surrogates, safe_repr, type_and_size
 
 from .calls import Request
 from .cell import Cell
-from .status import HIDDEN, ServerStatus
+from .status import ServerStatus
 
 ATTRIBUTES_LIMIT = 50  # of a server's state
 TEXT_LIMIT = 200  # characters of each
@@ -127,20 +126,22 @@ def _status(cell: Cell, error: BaseException | None) -> tuple[ServerStatus, dict
         status = cell.context.copy().run(cell.status_of_crash, error)
         if status is None:
             return ServerStatus(message=cell.last_message(), reason=error), None
-        return status, texts(status.state)
+        return status, texts(status)
     except BaseException as failure:  # noqa: BLE001 -- hide everything, since some of it may be secret
         text = f"(hidden, because format_status raised {type(failure).__name__})"
         return ServerStatus(message=None, reason=error), {"state": text}
 
 
-def texts(state: Mapping[str, Any]) -> dict[str, str]:
-    """A server's state as text, by attribute."""
+def texts(status: ServerStatus) -> dict[str, str]:
+    """A server's state as text, by name: first the values that `format_status` shows, then the other attributes."""
+    state = {**status.shown, **status.state}
     texts: dict[str, str] = {}
     for name, value in state.items():
         if len(texts) == ATTRIBUTES_LIMIT:
             texts["…"] = f"{len(state) - ATTRIBUTES_LIMIT} more"
             break
-        texts[replace_surrogates(str(name))] = HIDDEN if value is HIDDEN else _text(value)
+        text = _text(status.shown[name]) if name in status.shown else type_and_size(value)
+        texts[replace_surrogates(str(name))] = text
     return texts
 
 

@@ -8,7 +8,6 @@ from quorate.core.values.pid import Pid
 
 from .config import MailboxLimit
 
-HIDDEN = "(hidden)"
 ALIVE, EXITING, DEAD = 0, 1, 2
 STATES = ("alive", "exiting", "dead")
 
@@ -20,7 +19,8 @@ class ServerStatus:
     `state` has the server's attributes by name. `message` is the message that it was handling: for a call or a cast a
     `Request` (with `method`, `args` and `kwargs`), None if there was none. `reason` is the exception.
 
-    A report shows only the types of a message or its arguments, unless `format_status` returns `show_arguments()`, or puts
+    A report has only the types and sizes of the attributes. `show` adds values.
+    It has only the types of a message or its arguments, unless `format_status` returns `show_arguments()`, or puts
     another `message` in its place.
     """
 
@@ -28,14 +28,15 @@ class ServerStatus:
     message: object = None
     reason: object = None
     arguments_shown: bool = False
+    shown: Mapping[str, object] = field(default_factory=dict)
 
     def show_arguments(self) -> "ServerStatus":
         """A copy with which a crash report shows the values in the message."""
         return replace(self, arguments_shown=True)
 
-    def hide(self, *names: str) -> "ServerStatus":
-        """A copy in which the values of these attributes are hidden."""
-        return replace(self, state=dict(self.state) | {name: HIDDEN for name in names if name in self.state})
+    def show(self, /, **values: object) -> "ServerStatus":
+        """A copy with which a crash report shows these values, as truncated text: `status.show(total=self.total)`."""
+        return replace(self, shown={**self.shown, **values})
 
 
 @dataclass(frozen=True, slots=True)

@@ -201,13 +201,13 @@ class GenServer:
         return None
 
     def format_status(self, status: ServerStatus) -> ServerStatus:
-        """Return `status` without the secrets that crash reports must not show.
+        """Choose the values that crash reports show.
 
-            return status.hide("password", "session_token")
+            return status.show(user=self.user, queued=len(self.jobs))
             return dataclasses.replace(status, message="a login")
             return status.show_arguments()
 
-        The default shows all attributes, as truncated text, and only the types of the message's arguments.
+        The default shows only the types and sizes of the attributes, and the types of the message's arguments.
         This method must not be `async`. If it raises,
         reports show neither the state nor the last message. (`sys.get_state` ignores it, because any node
         that may call it may do anything.)

@@ -3,8 +3,7 @@
 from hashlib import blake2b
 from typing import Any
 
-from quorate.core.processes.status import HIDDEN
-
+HIDDEN = "(hidden)"
 KNOWN_LIMIT = 10_000  # hidden ids that can be looked up
 
 

@@ -1,4 +1,4 @@
-"""The record of a crash has no value of an argument, in any kind of process."""
+"""The record of a crash has no value of an argument or an attribute, in any kind of process."""
 
 import asyncio
 from contextlib import suppress
@@ -12,6 +12,9 @@ SECRET = "hunter2"
 
 
 class Server(GenServer):
+    def __init__(self):
+        self.key, self.sessions = SECRET, {SECRET: SECRET}
+
     def login(self, user, password=""):
         raise ValueError("refused")
 
@@ -31,9 +34,9 @@ class Server(GenServer):
         raise ValueError("refused")
 
 
-class Hiding(Server):
+class Counting(Server):
     def format_status(self, status):
-        return status.hide("key")
+        return status.show(users=len(self.sessions))
 
 
 class Showing(Server):
@@ -54,11 +57,13 @@ class Machine(GenStatem[str]):
 
 class Plain(Singleton[None]):
     def login(self, password):
+        self.password = password
         raise ValueError("refused")
 
 
 class Account(Durable):
     def login(self, password):
+        self.state["password"] = password
         raise ValueError("refused")
 
     async def later(self, password):
@@ -102,7 +107,10 @@ def log_of(act, caplog):
     ("act", "shown"),
     [
         (call(Server, "login", SECRET, password=SECRET), "login(<str>, password=<str>)"),
-        (call(Hiding, "login", SECRET), "login(<str>)"),
+        (
+            call(Counting, "login", SECRET),
+            "login(<str>); state: users=1, key=<str of 7>, sessions=<dict of 1>",
+        ),
         (call(Server, "login_slowly", SECRET), "login_slowly(<str>)"),
         (call(Server, "later", SECRET), "handle_continue"),
         (call(Machine, "later", SECRET), "Machine.login(<str>)"),
@@ -121,5 +129,6 @@ def test_a_crash_shows_what_was_called_but_no_value(act, shown, caplog):
 
 
 def test_a_server_can_ask_for_the_values(caplog):
-    assert f"login({SECRET!r})" in log_of(call(Showing, "login", SECRET), caplog)
+    text = log_of(call(Showing, "login", "ada"), caplog)
+    assert "login('ada')" in text and SECRET not in text
     assert "show_arguments" not in caplog.text

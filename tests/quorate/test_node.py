@@ -338,7 +338,7 @@ def test_a_command_line_client_finds_processes_by_names_of_the_cluster(tmp_path:
             found: Any = await at_a.request("process", ["jobs/daily", False])
             assert found["pid"] == str(ref.pid)
             found = await at_a.request("process", ["counter", True])
-            assert found["state_of_server"]["n"] == "1"
+            assert found["state_of_server"]["n"] == "<int>"
             for name in ("jobs/daily", "counter"):
                 assert await at_b.request("process", [name, False]) == {"elsewhere": a}
             with pytest.raises(quorate.RemoteError, match="has no process with the name 'nobody'"):

@@ -405,7 +405,7 @@ class Keeper:
             site.transport.submit(self._schedule, parked.name, site.now() + MAX_DELAY_S, MAX_DELAY_S)
             return
         text = f"the state that the {noun_of(parked.name)} %r left on %s (fence %d) is not offered to its owner any more: %s. %s%s"
-        lost = f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}"
+        lost = f"There is no disk to keep it on. It had {len(parked.data)} bytes"
         fate = f"It is kept in {where}" if where else lost
         inside = self._count_drops([parked], Drop.SET_ASIDE)
         log.error(text, term, parked.node, parked.fence, why, fate, inside, extra={**fields, **LOSS})

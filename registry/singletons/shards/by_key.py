@@ -45,7 +45,7 @@ PERHAPS_SAVED = (
 )
 OVERLAP = (
     "the state that %s left on %s cannot be merged, because it contains an earlier one that a later owner merges too. "
-    "Its checkpoints are kept, and its other changes are dropped. It was %.10000r"
+    "Its checkpoints are kept, and its other changes are dropped"
 )
 
 
@@ -444,7 +444,7 @@ class StatesByKey:
                     )
                     shard.dropped(key, Drop.NO_RECONCILE, used_since)
             elif not isinstance(decision, Merge):
-                shard.dropped(key, Drop.NO_BASE, OVERLAP, left.node, state, level=logging.ERROR)
+                shard.dropped(key, Drop.NO_BASE, OVERLAP, left.node, level=logging.ERROR)
             elif decision.base != state or replaces:
                 reachable("partitions: a state that was left waits for reconcile")
                 _require_small(key, state, LARGE_BYTES)

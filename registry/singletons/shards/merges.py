@@ -171,7 +171,7 @@ class Merges:
         self._given_up[merge.key] += 1
         fate = "It stays in the store, for the next owner"
         if self._given_up[merge.key] > KEPT_LIMIT:
-            fate = f"The store keeps {KEPT_LIMIT} such states already. It was {parked.state!r:.10000}"
+            fate = f"The store keeps {KEPT_LIMIT} such states already, so this one is dropped"
             self._remove(merge)
         facts = parked.node, tries.refused, error, fate
         self._shard.dropped(merge.key, Drop.SET_ASIDE, GIVEN_UP, *facts, level=logging.ERROR)

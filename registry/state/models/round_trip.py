@@ -13,6 +13,7 @@ from operator import is_
 from typing import Any
 
 from quorate.core.values.partly_set import PartlySet
+from quorate.core.values.text import type_and_size
 
 from .records import ATOMS, Shape, assign, attributes, given_in, is_of_sdk, no_field, set_given, shape_of
 from .snapshot import Snapshot
@@ -222,6 +223,7 @@ def _other_type(value: object, loaded: object) -> Unstorable:
 
 def _other_value(value: object, loaded: object) -> Unstorable:
     return Unstorable(
-        f"it is {value!r:.100}, but would be loaded as {loaded!r:.100}. Validators and __post_init__ run at each load, so "
+        f"it is {type_and_size(value)}, but would be loaded as another value, {type_and_size(loaded)}. "
+        "Validators and __post_init__ run at each load, so "
         "assign a value that they leave as it is. A validator that renames a field must pop the old name from the dict that it gets"
     )

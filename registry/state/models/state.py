@@ -216,7 +216,7 @@ class ModelState:
         """Go on with another instance. The former one keeps its values."""
         model, shape = self._schema.model, self._schema.shape
         if type(new) is not model:
-            raise TypeError(f"{STATE} must be a {model.__qualname__}, not {new!r:.100}")
+            raise TypeError(f"{STATE} must be a {model.__qualname__}, not a {type(new).__qualname__}")
         try:
             value_ids = set(map(id, checked_fields(new, shape).values()))
         except Unstorable as error:

@@ -51,9 +51,6 @@ class Hidden(EventHandler[int]):
     def handle_event(self, event: int) -> None:
         raise ValueError("x")
 
-    def format_status(self, status: Any) -> Any:
-        return status.hide("password")
-
 
 # -- events -----------------------------------------------------------------------------------------------
 
@@ -278,7 +275,7 @@ def test_a_handler_that_raises_is_removed_alone(
         (record,) = [record for record in caplog.records if hasattr(record, "quorate")]
         told: Any = vars(record)["quorate"]
         assert (told["event"], told["handler"], told["last_message"]) == ("handler_crash", "fragile", "<int>")
-        assert told["state"]["name"] == "'fragile'"
+        assert told["state"]["name"] == "<str of 7>"
         assert isinstance(told["reason"], ValueError)
 
     play.two(main)

@@ -38,7 +38,7 @@ class Vault(GenServer):
         raise ValueError(f"{key} is wrong")
 
     def format_status(self, status: ServerStatus) -> ServerStatus:
-        return dataclasses.replace(status.hide("key", "no such"), message="an attempt", reason="wrong key")
+        return dataclasses.replace(status.show(size=self.size), message="an attempt", reason="wrong key")
 
 
 class Broken(Vault):
@@ -103,7 +103,7 @@ def test_the_record_of_a_crash_says_who_crashed_why_and_in_which_state(
             "kind": "Counter",
             "initial_call": "tests.core.sample_servers.Counter",
             "last_message": f"{method.__name__}(<str>)",
-            "state": {"n": "3", "heard": "[]"},
+            "state": {"n": "<int>", "heard": "<list of 0>"},
             "links": (other,),
             "supervisor": None,
             "mailbox": 0,
@@ -111,7 +111,7 @@ def test_the_record_of_a_crash_says_who_crashed_why_and_in_which_state(
         }
         assert record.getMessage() == (
             f"process {ref.pid} 'clerk' (Counter) crashed: ValueError('on purpose'); "
-            f"last message: {method.__name__}(<str>); state: n=3, heard=[]; "
+            f"last message: {method.__name__}(<str>); state: n=<int>, heard=<list of 0>; "
             "to log the message's values, return status.show_arguments() from format_status"
         )
 
@@ -157,7 +157,7 @@ def test_format_status_decides_what_a_report_shows(play: Play, caplog: pytest.Lo
         await crashed(node, Vault, Vault.open, SECRET)
         [record] = caplog.records
         found = facts(record)
-        assert found["state"] == {"key": "(hidden)", "size": "3"}
+        assert found["state"] == {"key": "<str of 7>", "size": "3"}
         assert (found["last_message"], found["reason"], record.exc_info) == ("an attempt", "wrong key", None)
         assert SECRET not in record.getMessage() + str(found)
 
@@ -191,7 +191,7 @@ def test_format_status_runs_in_the_context_of_the_process(
             raise ValueError
 
         def format_status(self, status: ServerStatus) -> ServerStatus:
-            return dataclasses.replace(status, state={"tenant": tenant.get()})
+            return status.show(tenant=tenant.get())
 
     async def main(node: ProcessNode, world: World) -> None:
         await crashed(node, Told, Told.fail)
@@ -223,7 +223,7 @@ def test_a_large_state_or_message_is_cut_before_it_becomes_text(
             raise ValueError
 
         def format_status(self, status: ServerStatus) -> ServerStatus:
-            return status.show_arguments()
+            return status.show(**status.state).show_arguments()
 
     async def main(node: ProcessNode, world: World) -> None:
         nonlocal asked
@@ -251,7 +251,7 @@ def test_a_report_comes_whatever_the_users_own_texts_do(play: Play, caplog: pyte
             raise Mute
 
         def format_status(self, status: ServerStatus) -> ServerStatus:
-            return status.show_arguments()
+            return status.show(**status.state).show_arguments()
 
     async def main(node: ProcessNode, world: World) -> None:
         await crashed(node, Odd, Odd.fail, Unspeakable())

@@ -359,7 +359,7 @@ class Vault(GenServer):
 
 class OpenVault(Vault):
     def format_status(self, status: ServerStatus) -> ServerStatus:
-        return status.hide("password")
+        return status.show(rows=len(self.rows))
 
 
 class Bank(Supervisor):
@@ -392,7 +392,7 @@ async def test_a_process_shows_its_stack_and_supervisor_and_only_the_state_that_
         for row in rows
     }
     assert "hunter2" not in json.dumps(found)
-    assert found["Vault"]["state"] is None and found["OpenVault"]["state"]["password"] == "(hidden)"
+    assert found["Vault"]["state"] is None and found["OpenVault"]["state"]["password"] == "<str of 7>"
     assert any(place.endswith("in Vault.wait") for place in found["Vault"]["stack"])
     (supervisor,) = found["Vault"]["supervisors"]
     assert found["Vault"]["links"] == [supervisor]

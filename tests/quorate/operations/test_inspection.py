@@ -32,7 +32,7 @@ class Till(GenServer):
     def format_status(self, status: ServerStatus) -> ServerStatus:
         if isinstance(status.message, Request):
             status = dataclasses.replace(status, message=status.message.method)
-        return status.hide("pin")
+        return status.show(total=self.total)
 
 
 async def waiting(self: Process) -> None:
@@ -86,7 +86,7 @@ def test_what_a_process_does_is_shown_and_its_state_only_on_demand(play: Play) -
     async def main(node: ProcessNode, world: World) -> None:
         ref = await node.start(Till)
         found = inspection.one(node, "till", state=True)
-        assert (found["state_of_server"]["total"], found["state_of_server"]["pin"]) == ("12", "(hidden)")
+        assert (found["state_of_server"]["total"], found["state_of_server"]["pin"]) == ("12", "<str of 4>")
         assert (found["kind"], found["status"], found["mailbox_limit"]) == ("Till", "idle", "50, then drop")
         call = asyncio.create_task(ref.call(Till.count, "1234"))
         await world.settle()
