@@ -77,6 +77,7 @@ def backup(
 @contextmanager
 def _writing(file: Path | None) -> Generator[Callable[[bytes], object]]:
     if file is None:
+        output.make_stdout_private()
         yield sys.stdout.buffer.write
         return
     try:

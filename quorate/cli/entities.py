@@ -105,6 +105,7 @@ def entities(
     elif source is not None:
         _import(node, access, kind, source, options, json)
     elif export:
+        output.make_stdout_private()
         _require_complete(run_command(_export(node, access, kind, prefix, show, exact)))
     elif key is None:
         _require_complete(run_command(_print_keys(node, access, kind, prefix, json)))

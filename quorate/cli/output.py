@@ -6,6 +6,7 @@ Names, keys, tags and errors are the users' text. Nothing here lets a terminal i
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from io import UnsupportedOperation
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ from rich.text import Text
 
 from quorate.core import Clock
 from quorate.core.runtime.escapes import printable, printable_lines
-from quorate.core.runtime.real import write_file
+from quorate.core.runtime.real import make_private, write_file
 from quorate.operations.engines import IN_DATABASE
 
 from .failures import CommandFailed
@@ -38,6 +39,19 @@ def save_file(path: Path, text: str) -> None:
         write_file(path, text.encode("utf-8", "surrogatepass"))
     except OSError as error:
         raise CommandFailed(f"cannot write {path}: {error.strerror}") from error
+
+
+def make_stdout_private() -> None:
+    """Call this before states are printed: a shell creates the file of `> FILE` for all users to read. Raises `CommandFailed`."""
+    try:
+        make_private(sys.stdout.fileno())
+    except UnsupportedOperation:
+        pass  # a program has replaced stdout with a buffer
+    except OSError as error:
+        raise CommandFailed(
+            f"nothing was written, because other users can read the output file, and its mode cannot be changed "
+            f"({error.strerror}). Run `chmod 600` on the file as its owner, and repeat this command"
+        ) from error
 
 
 def print_json(document: object) -> None:
