@@ -248,12 +248,11 @@ def dashboard(
         app.mount("/quorate", quorate.asgi.dashboard(user=logged_in_admin, hosts=["admin.example.com"]))
 
     * `node`: the node whose cluster is shown. The default is that of `lifespan` or `WithNode`.
-    * `user`: gets Starlette's `Request`, and returns who is logged in, or None to refuse it. Without it, everybody who can reach
-      the page sees it. The dependencies of a FastAPI application do not apply to what is mounted in it.
+    * `user`: gets Starlette's `Request`, and returns who is logged in, or None to refuse the request. It is required.
     * `hosts`: the names under which the page is opened, besides `localhost`.
-    * `actions`: allow moves, drains and the like. Each is logged with the user and the reason, so this needs `user`.
+    * `actions`: allow moves, drains and the like. Each is logged with the user and the reason.
     * `hide_names`: show aliases instead of the names of singletons, jobs, entities and processes.
-    * `show_states`: show the states of entities. They may hold private data, so this needs `user`.
+    * `show_states`: show the states of entities. They may hold private data.
     * `label`: shown at the top, such as "production".
 
     An open tab delays the server's shutdown by up to 10 s. Entities are counted only while somebody looks, every 5 s at
@@ -266,9 +265,13 @@ def dashboard(
         from .dashboard.web import mounted
     except ImportError as error:
         raise ConfigError(f"the page needs more packages: pip install 'quorate[ui]' ({error})") from error
-    if (actions or show_states) and user is None:
-        wish = "actions" if actions else "show_states"
-        raise ConfigError(f"{wish}=True needs user=, a function that returns who is logged in")
+    if user is None:
+        raise ConfigError(
+            "the page needs a login, and FastAPI's dependencies do not protect a mounted application. Pass a function that "
+            "gets the request, and returns who is logged in, or None. To admit those to whom Starlette's "
+            'AuthenticationMiddleware gives the scope "operator", pass user=lambda request: request.user.display_name '
+            'if "auth" in request.scope and "operator" in request.auth.scopes else None'
+        )
     if show_states and hide_names:
         raise ConfigError("hide_names=True also hides states, so it cannot be used with show_states=True")
     return mounted(

@@ -165,7 +165,7 @@ class Page:
 
 
 def mounted(
-    node: Node | None, *, user: User | None, hide_names: bool, show_states: bool = False, **options: Any
+    node: Node | None, *, user: User, hide_names: bool, show_states: bool = False, **options: Any
 ) -> Page:
     """The page inside an application. See `quorate.asgi.dashboard`."""
 
@@ -177,7 +177,7 @@ def mounted(
         create = partial(client_for, own=own, dial=own.admin_client)
         return Overview(Peers(own.runtime.clock, create), [own.name], names, states=show_states)
 
-    return Page(overview, user=user or (lambda request: "anybody"), **options)
+    return Page(overview, user=user, **options)
 
 
 async def _fields(request: Request, *names: str) -> list[str]:

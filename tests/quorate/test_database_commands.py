@@ -216,7 +216,7 @@ def test_the_page_acts_through_the_store(url, caplog):
 def test_a_node_without_a_port_serves_the_mounted_page(url):
     async def main():
         async with running(url, topology="none") as node, asyncio.timeout(PATIENCE_S):
-            page = quorate.asgi.dashboard(node)
+            page = quorate.asgi.dashboard(node, user=lambda request: "ada")
             async with client_of(page) as client:
                 while (await client.get("/view")).json()["source"] != node.name:  # noqa: ASYNC110 -- as a browser does
                     await asyncio.sleep(0.05)

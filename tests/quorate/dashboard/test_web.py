@@ -9,7 +9,8 @@ from typing import Any
 import httpx
 import pytest
 from fastapi import FastAPI, Request
-from starlette.authentication import UnauthenticatedUser
+from starlette.authentication import AuthCredentials, AuthenticationBackend, SimpleUser, UnauthenticatedUser
+from starlette.middleware.authentication import AuthenticationMiddleware
 
 import quorate
 import quorate.asgi
@@ -57,7 +58,7 @@ def logged_in(request: Request) -> str | None:
 
 @run
 async def test_a_mounted_page_shows_the_node_of_the_lifespan_and_is_read_only() -> None:
-    async with mounted() as (node, client):
+    async with mounted(user=lambda request: "ada") as (node, client):
         index = await client.get("/ops")
         assert "script-src 'self'" in index.headers["content-security-policy"] and index.url.path == "/ops/"
         assert (await client.get("/ops/view")).json()["source"] == node.name
@@ -127,11 +128,28 @@ async def test_invalid_requests_are_told_what_is_wrong() -> None:
         assert (await client.get("/ops/static/%2e%2e/web.py")).status_code == 404
 
 
-@pytest.mark.parametrize("wish", ["actions", "show_states"])
-def test_actions_and_states_cannot_be_allowed_without_a_login(wish: str) -> None:
-    options: dict[str, Any] = {wish: True}
-    with pytest.raises(quorate.ConfigError, match=f"{wish}=True needs user="):
-        quorate.asgi.dashboard(**options)
+def test_a_page_without_a_login_is_refused_with_a_cure_that_works() -> None:
+    with pytest.raises(quorate.ConfigError, match="user=") as refusal:
+        quorate.asgi.dashboard()
+    cure = str(refusal.value).rpartition("user=")[2]
+
+    class Login(AuthenticationBackend):
+        async def authenticate(self, conn):
+            name = conn.headers.get("x-user")
+            return (
+                (AuthCredentials(["operator"] if name == "ada" else []), SimpleUser(name)) if name else None
+            )
+
+    async def main() -> None:
+        page = quorate.asgi.dashboard(user=eval(cure))
+        async with client_of(AuthenticationMiddleware(page, Login())) as client:
+            assert (await client.get("/view")).status_code == 401
+            assert (await client.get("/view", headers={"x-user": "a customer"})).status_code == 401
+            assert (await client.get("/settings", headers={"x-user": "ada"})).json()["user"] == "ada"
+        async with client_of(page) as client:  # an application without that middleware
+            assert (await client.get("/view")).status_code == 401
+
+    asyncio.run(main())
 
 
 class Diary(quorate.Durable, name="Diary"):
@@ -185,7 +203,7 @@ async def test_a_user_that_is_no_text_is_refused_because_it_may_stand_for_nobody
 
 @run
 async def test_another_site_cannot_make_the_browser_ask_for_data() -> None:
-    async with mounted() as (_, client):
+    async with mounted(user=lambda request: "ada") as (_, client):
         foreign = {"sec-fetch-site": "cross-site"}
         assert (await client.get("/ops/view", headers=foreign)).status_code == 403
         assert (await client.get("/ops/", headers=foreign)).status_code == 200  # a link in an alert
@@ -193,4 +211,4 @@ async def test_another_site_cannot_make_the_browser_ask_for_data() -> None:
 
 def test_hosts_are_names_and_no_urls() -> None:
     with pytest.raises(quorate.ConfigError, match="without a scheme"):
-        quorate.asgi.dashboard(hosts=["https://ops.example.com"])
+        quorate.asgi.dashboard(user=logged_in, hosts=["https://ops.example.com"])
