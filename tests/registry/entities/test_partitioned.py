@@ -13,6 +13,7 @@ from quorate import (
     MailboxFull,
     Name,
     NoProcess,
+    Parked,
     Ref,
     Singleton,
     SingletonConflict,
@@ -118,6 +119,11 @@ class Overlapping(Bot, name="overlapping"):
     @every(1)
     async def tick(self) -> None:
         await asyncio.sleep(4.5)
+
+
+class Merging(Bot, name="merging"):
+    def reconcile(self, parked: Parked[list[int]]) -> None:
+        self.seen += [-number for number in parked.state]
 
 
 class Later(Bot, name="bot"):
@@ -356,8 +362,8 @@ def test_a_job_runs_once_for_each_time_across_moves_and_pauses() -> None:
 @pytest.mark.parametrize("meanwhile", ["a move", "a pause"])
 def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(meanwhile: str) -> None:
     async def main() -> None:
-        async with cluster(Bot, nodes=4) as sim:
-            used, unused = await bot(sim, X), await bot(sim, Y)
+        async with cluster(Merging, nodes=4) as sim:
+            used, unused = await bot(sim, X, Merging), await bot(sim, Y, Merging)
             for ref in (used, unused):
                 await ref.call(Bot.note, 1)
             sim.pause(owner(sim), 20)
@@ -369,7 +375,9 @@ def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(me
                 await sim.node("n1").singletons.pause(Y)
             await sim.run_for(20)
             await sim.node("n1").singletons.resume(Y)
-            assert [await ref.call(Bot.read) for ref in (used, unused)] == [[2], [1]]
+            assert [await ref.call(Bot.read) for ref in (used, unused)] == [[2, -1], [1]], (
+                "only one has merged"
+            )
 
     simulate(main)
 

@@ -92,9 +92,9 @@ def test_mails_go_out_and_the_entity_stays_deleted(base):
 @bases
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_use_of_the_state_refuses_only_that_message(base, anew):
-    methods = "read", "read_and_retry", "pass_on", "remind", "keep", "close", "mail"
+    methods = "read", "read_and_retry", "pass_on", "remind", "close", "mail"
     with deleted(base, *methods, anew=anew) as (kind, exists, refused):
-        assert (len(kind.sent), exists, refused) == (2, anew, 5 + anew)
+        assert (len(kind.sent), exists, refused) == (2, anew, 4 + anew)
 
 
 def test_a_mail_has_the_client_that_take_over_makes():
@@ -103,5 +103,5 @@ def test_a_mail_has_the_client_that_take_over_makes():
     def take_over(self, state):
         self.sent = sent
 
-    with deleted(quorate.Durable[Book], "read", "mail", take_over=take_over) as (_, _, refused):
-        assert (len(sent), refused) == (2, 1)
+    with deleted(quorate.Durable[Book], "read", "keep", "mail", take_over=take_over) as (_, _, refused):
+        assert (len(sent), refused) == (2, 2)
