@@ -32,7 +32,8 @@ class Merge[State]:
     `first` is the state that `take_over(None)` builds. It is the base if nothing was saved before the owners parted.
     Pass None if each object is created with a state.
 
-    Raises `TypeError` if a part of the type lacks a rule. The error names the field, and the annotation to write.
+    Raises `TypeError` if a part of the type lacks a rule, or if a record that both owners may create has a default that
+    would count twice. The error names the field, and what to write.
 
     No merge keeps an invariant such as "a seat is sold once". That needs a class without `reconcile`, which saves before it replies.
     `docs/merging.md` has the rules for deleted keys and trimmed lists.

@@ -180,8 +180,8 @@ class ByField:
         kind = type(later)
         if type(earlier) is not kind or (fields := self.fields_of(kind)) is None:
             return later
-        before = _values_of(base) if type(base) is kind else fields.defaults
-        values = _merged_entries(fields.rules.__getitem__, before, _values_of(earlier), _values_of(later))
+        before = values_of(base) if type(base) is kind else fields.defaults
+        values = _merged_entries(fields.rules.__getitem__, before, values_of(earlier), values_of(later))
         if is_model(kind):
             given = earlier.model_fields_set | later.model_fields_set
             return create_model(kind, values, [name for name in values if name not in given])
@@ -232,7 +232,7 @@ def _unless_emptied(container: Any, earlier: Any, later: Any) -> Any:
     return ABSENT if not container and _is_deleted(earlier, later) else container
 
 
-def _values_of(record: Any) -> dict[str, Any]:
+def values_of(record: Any) -> dict[str, Any]:
     names = field_names_of(type(record)) or ()
     return {name: getattr(record, name) for name in names if hasattr(record, name)}
 
@@ -255,7 +255,7 @@ def _content(value: Any) -> Hashable:
         return kind, value
     if field_names_of(kind) is not None:
         extra = value.model_extra if is_model(kind) else None
-        return kind, _content(_values_of(value)), _content(extra)
+        return kind, _content(values_of(value)), _content(extra)
     if isinstance(value, dict | frozendict):
         return dict, frozenset([(key, _content(part)) for key, part in value.items()])
     if isinstance(value, list | tuple | deque):

@@ -126,7 +126,7 @@ class _Search:
             return rules.ByKey(self.rule(arguments[1], place.entry()))
         if kind in _SETS and arguments:
             return rules.members
-        if hasattr(kind, "__required_keys__"):
+        if _is_typed_dict(kind):
             hints = _field_hints(hint)
             return rules.ByItem({name: self.rule(one, place.field(name)) for name, one in hints.items()})
         if _is_record(kind):
@@ -170,16 +170,16 @@ class _Search:
         kind = _class_of(hint)
         if is_model(kind) and kind.model_config.get("extra") == "allow":
             raise place.refusal(f"the extra fields of {kind.__name__} have no types. {_as_a_whole(hint)}")
-        hints, defaults = _field_hints(hint), _defaults(kind)
+        hints = _field_hints(hint)
         found = {
             name: self.rule(hints.get(name, Any), place.field(name)) for name in field_names_of(kind) or ()
         }
-        for name, default in defaults.items():
-            if place.is_created and _is_added(hints.get(name), place) and default:
-                raise place.field(name).refusal(
-                    f"both owners may create this {kind.__name__}, and then its default of {default!r} could count once or "
-                    f"twice. Count from zero, or merge it with Annotated[{kind.__name__}, your_function]"
-                )
+        defaults = {}
+        for name, default in _defaults(kind).items():
+            if place.is_created and _counting_types(hints[name], place):
+                defaults[name] = _checked_default(kind, hints[name], default, place.field(name))
+            elif not isinstance(default, _Factory) and _is_scalar(type(default)):
+                defaults[name] = default
         return Fields(found, defaults)
 
 
@@ -275,8 +275,12 @@ def _is_number(kind: Any) -> bool:
     )
 
 
-def _is_added(hint: Any, place: _Place) -> bool:
-    return any(_declared(_unwrapped(one)[1], place) is Meaning.ADD for one in (hint, *_choices(hint)))
+def _is_scalar(hint: Any) -> bool:
+    return _is_number(hint) or _is_plain(hint)
+
+
+def _is_typed_dict(kind: Any) -> bool:
+    return hasattr(kind, "__required_keys__")
 
 
 def _is_list(hint: Any) -> bool:
@@ -370,18 +374,86 @@ def _field_hints(hint: Any) -> dict[str, Any]:
     return {name: _substituted(one, given) for name, one in hints.items()}
 
 
+# -- defaults
+
+
+@dataclass(frozen=True, slots=True)
+class _Factory:
+    """A default that a function creates. `takes_data`: pydantic passes it the values of the other fields."""
+
+    function: Any
+    takes_data: bool = False
+
+
 def _defaults(kind: Any) -> dict[str, Any]:
-    """The defaults of the fields that are numbers or plain values. A container begins empty."""
-    if is_model(kind):
-        defaults = {name: field.default for name, field in kind.model_fields.items()}
-    else:
-        fields = getattr(kind, "__dataclass_fields__", {}).values()
-        defaults = {one.name: one.default for one in fields if one.default is not MISSING}
-        parameters = signature(kind).parameters.values()
-        defaults |= {one.name: one.default for one in parameters if one.default is not one.empty}
+    """The value or the `_Factory` of each field that has a default."""
+    defaults = {}
+    for name, field in getattr(kind, "__dataclass_fields__", {}).items():
+        has_factory = field.default_factory is not MISSING
+        defaults[name] = _Factory(field.default_factory) if has_factory else _default_of(field.default)
+    for name, field in getattr(kind, "__pydantic_fields__", {}).items():
+        defaults[name] = _default_of(field)
+    if not is_model(kind):
+        for name, parameter in signature(kind).parameters.items():
+            if parameter.default is not parameter.empty and not isinstance(defaults.get(name), _Factory):
+                defaults[name] = _default_of(parameter.default)
     names = field_names_of(kind) or ()
-    return {
-        name: default
-        for name, default in defaults.items()
-        if name in names and (_is_number(type(default)) or _is_plain(type(default)))
-    }
+    return {name: default for name, default in defaults.items() if name in names and default is not MISSING}
+
+
+def _default_of(declared: Any) -> Any:
+    """Look into a `Field` of pydantic or a `Factory` of msgspec, without importing those libraries."""
+    if hasattr(declared, "default_factory_takes_validated_data"):
+        if declared.default_factory is not None:
+            return _Factory(declared.default_factory, declared.default_factory_takes_validated_data)
+        return MISSING if declared.is_required() else declared.default
+    if type(declared).__module__ == "msgspec._core" and hasattr(declared, "factory"):
+        return _Factory(declared.factory)
+    return declared
+
+
+def _checked_default(kind: type, hint: Any, default: Any, place: _Place) -> Any:
+    """Return the value of a default, in a record that both owners may create. Raises `TypeError` if a merge would count it.
+
+    No merge can tell whether an owner's record began with the default, or with a value that was passed to it.
+    """
+    why = f"both owners may create this {kind.__name__}, and"
+    cure = f"Begin from zero or empty, or use a function, as in Annotated[{kind.__name__}, your_function]"
+    if isinstance(default, _Factory):
+        if default.takes_data:
+            raise place.refusal(f"{why} its default depends on other fields, so it may count twice. {cure}")
+        default = default.function()
+    if _is_counted(hint, default, place):
+        raise place.refusal(f"{why} then its default of {default!r} could count once or twice. {cure}")
+    return default
+
+
+def _counting_types(hint: Any, place: _Place) -> list[Any]:
+    """The choices of a type whose rule combines the contents of both owners' values. Other rules choose one value."""
+    inner, notes = _unwrapped(hint)
+    declared = _declared(notes, place)
+    if declared in (Meaning.MAXIMUM, Meaning.MINIMUM):
+        return [one for one in _choices(inner) if _class_of(one) is Counter]
+    if declared is not None:
+        return [inner] if declared in (Meaning.ADD, Meaning.APPEND) else []
+    if isinstance(inner, UnionType):
+        return [one for choice in _choices(inner) for one in _counting_types(choice, place)]
+    return [] if _is_plain(inner) else [inner]
+
+
+def _is_counted(hint: Any, value: Any, place: _Place) -> bool:
+    """Whether a merge would take a part of this value for something that its owner has added."""
+    for choice in _counting_types(hint, place):
+        kind = _class_of(choice)
+        if _is_typed_dict(kind):
+            hints, parts = _field_hints(choice), value or {}
+        elif not _is_record(kind):
+            return bool(value)
+        elif isinstance(value, kind):
+            hints = _field_hints(choice if type(value) is kind else type(value))
+            parts = rules.values_of(value)
+        else:
+            continue
+        if any(_is_counted(hints[name], part, place) for name, part in parts.items() if name in hints):
+            return True
+    return False

@@ -405,3 +405,80 @@ def test_a_subclass_is_examined_with_its_base():
     dog = make_dataclass("Dog", [("age", int)], bases=(pet,))
     with pytest.raises(TypeError, match=re.escape("Pet(Dog).age")):
         Merge(pet, first=dog(1))
+
+
+# -- the defaults of a record that both owners create
+
+
+def player(hint, **default):
+    return make_dataclass("Player", [("part", hint, field(**default))])
+
+
+def model_player(hint, **default):
+    return pydantic.create_model("Player", part=(hint, pydantic.Field(**default)))
+
+
+def validated_player(hint, **default):
+    return pydantic.dataclasses.dataclass(player(hint, default=pydantic.Field(**default)))
+
+
+def struct_player(hint, **default):
+    return msgspec.defstruct("Player", [("part", hint, msgspec.field(**default))])
+
+
+@pytest.mark.parametrize(
+    ("hint", "default"),
+    [
+        (Count, 100),
+        (Count | None, 100),
+        (dict[str, Count], {"gold": 100}),
+        (Annotated[Counter[str], Merge.MINIMUM], Counter("a")),
+        (Log[str], ["sword"]),
+        (set[str], {"new"}),
+        (Frozen, Frozen(count=100)),
+        (Frozen | str, Extended(more=100)),
+        (Box[Box[Count]], Box(Box(100))),
+        (Typed, {"count": 100}),
+    ],
+)
+def test_a_default_that_would_count_twice_is_refused(hint, default):
+    kind = player(hint, default_factory=lambda: default)
+    with pytest.raises(TypeError, match=r"state\[...\]\.part: both owners may create.*from zero or empty"):
+        Merge(dict[str, kind], first={})
+    Merge(kind, first=kind())  # here the default is in the base
+
+
+@pytest.mark.parametrize("declare", [player, model_player, validated_player, struct_player])
+def test_the_defaults_of_each_kind_of_record_are_examined(declare):
+    for kind in (declare(Count, default_factory=lambda: 100), declare(Row, default=Row(count=100))):
+        with pytest.raises(TypeError, match=r"100.* could count once or twice"):
+            Merge(dict[str, kind], first={})
+    kind = declare(Log[str], default_factory=list)
+    assert merge(kind | None, None, kind(part=["a"]), kind(part=["b"])).part == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("hint", "default", "changed"),
+    [
+        (Frozen, Frozen("guest"), Frozen("ada")),
+        (Frozen | Literal[1], 1, Frozen("ada")),
+        (Typed, {"name": "guest", "count": 0}, {"name": "ada", "count": 1}),
+    ],
+)
+def test_a_default_that_does_not_count_is_the_base(hint, default, changed):
+    kind = player(hint, default_factory=lambda: default)
+    assert merge(kind | None, None, kind(changed), kind()) == kind(changed)
+
+
+@pytest.mark.parametrize("hint", [str, Best, Annotated[set[int], Merge.LATEST], Annotated[Count, listed]])
+def test_a_factory_is_not_called_for_a_rule_that_counts_nothing(hint):
+    calls = []
+    Merge(dict[str, player(hint, default_factory=lambda: calls.append(1))], first={})
+    assert not calls
+
+
+@pytest.mark.parametrize("declare", [model_player, validated_player])
+def test_a_counted_default_that_depends_on_other_fields_is_refused(declare):
+    with pytest.raises(TypeError, match="its default depends on other fields"):
+        Merge(dict[str, declare(Count, default_factory=lambda data: 0)], first={})
+    Merge(dict[str, declare(str, default_factory=lambda data: "")], first={})
