@@ -103,6 +103,8 @@ async def test_a_state_that_is_set_aside_is_reported(stage, caplog, monkeypatch,
     assert await drops(stage) == {}
     await stage.sim.run_for(170)
     await assert_reported(stage, caplog, "set_aside", "is not offered")
+    reports = [text for text in caplog.messages if "is not offered" in text]
+    assert "parked" not in str(reports), "a word of the state is in the log"
     stage.world.broken = None
     await stage.pin(FIRST)
     await stage.sim.run_for(10)
