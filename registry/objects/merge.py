@@ -43,7 +43,8 @@ class Merge[State]:
     """For a number or a `Counter`: the changes of both owners count."""
 
     APPEND: Final = Meaning.APPEND
-    """For a list: the items that neither owner has removed, then the earlier owner's new items, then the later owner's."""
+    """For a list of items that never change: those that neither owner has removed, then the earlier owner's new items, then
+    the later owner's. A mutable item type is refused. Keep such items in a dict by id."""
 
     MAXIMUM: Final = Meaning.MAXIMUM
     """The greater of the two owners' values stays."""

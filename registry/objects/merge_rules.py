@@ -5,9 +5,8 @@ living owner. Any of them may be `ABSENT`, as for a key that a dict lacks. A rul
 parts with `earlier` and `later`. `merge_types.py` chooses the rules for a type.
 """
 
-from bisect import bisect_left
-from collections import defaultdict, deque
-from collections.abc import Callable, Hashable, Mapping
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field, is_dataclass
 from enum import Enum
@@ -67,38 +66,37 @@ def add(base: Any, earlier: Any, later: Any) -> Any:
 
 
 def append(base: Any, earlier: Any, later: Any) -> Any:
-    """The items that neither owner has removed, then the earlier owner's new items, then the later owner's."""
-    sample = _present(earlier, later)
-    base = _or(base, ())
-    places: defaultdict[Hashable, list[int]] = defaultdict(list)
-    for place, item in enumerate(base):
-        places[_content(item)].append(place)
+    """The items that neither owner has removed, then the earlier owner's new items, then the later owner's.
 
-    kept_earlier, new_earlier = _kept_and_new(places, _or(earlier, ()))
-    kept_later, new_later = _kept_and_new(places, _or(later, ()))
-    kept = [item for place, item in kept_later.items() if place in kept_earlier]
+    Equal items are counted, wherever they are, so an item that an owner has moved is not new.
+    """
+    sample = _present(earlier, later)
+    before = [_content(item) for item in _or(base, ())]
+    old_earlier, new_earlier = _old_and_new(_or(earlier, ()), before)
+    old_later, new_later = _old_and_new(_or(later, ()), before)
+    if [_content(item) for item in old_later] == before:
+        kept = old_earlier
+    else:  # the later owner's order stays. Of equal items the last ones stay, as when a list is trimmed
+        kept, _ = _old_and_new(reversed(old_later), map(_content, old_earlier))
+        kept.reverse()
     items = [*kept, *new_earlier, *new_later]
     result = deque(items, sample.maxlen) if isinstance(sample, deque) else type(sample)(items)
     return _unless_emptied(result, earlier, later)
 
 
-def _kept_and_new(places: Mapping[Hashable, list[int]], items: Any) -> tuple[dict[int, Any], list[Any]]:
-    """Split an owner's items: those of the base, by their places there, and new ones.
-
-    An item is from the base if the base has an equal one after the last that was matched.
-    """
-    kept: dict[int, Any] = {}
+def _old_and_new(items: Iterable[Any], known: Iterable[Hashable]) -> tuple[list[Any], list[Any]]:
+    """Split items into those whose content is `known`, and the others. Each known content stands for one item."""
+    unmatched = Counter(known)
+    old: list[Any] = []
     new: list[Any] = []
-    start = 0
     for item in items:
-        candidates = places.get(_content(item), [])
-        index = bisect_left(candidates, start)
-        if index < len(candidates):
-            kept[candidates[index]] = item
-            start = candidates[index] + 1
+        content = _content(item)
+        if unmatched[content]:
+            unmatched[content] -= 1
+            old.append(item)
         else:
             new.append(item)
-    return kept, new
+    return old, new
 
 
 def members(base: Any, earlier: Any, later: Any) -> Any:

@@ -66,6 +66,9 @@ class _Place:
     def field(self, name: str) -> "_Place":
         return replace(self, path=f"{self.path}.{name}")
 
+    def subclass(self, kind: type) -> "_Place":
+        return replace(self, path=f"{self.path}({kind.__name__})")
+
     def entry(self) -> "_Place":
         return _Place(f"{self.path}[...]", is_created=True)
 
@@ -151,9 +154,7 @@ class _Search:
         def fields_of(kind: type) -> Fields | None:
             if not issubclass(kind, tuple(declared)):
                 return None
-            within = (
-                place if [kind] == list(declared) else replace(place, path=f"{place.path}({kind.__name__})")
-            )
+            within = place if [kind] == list(declared) else place.subclass(kind)
             try:
                 return self._fields(declared.get(kind, kind), within)
             except TypeError:
@@ -210,6 +211,8 @@ def _rule_of_meaning(meaning: Meaning, choices: list[Any], place: _Place) -> Rul
     are_numbers = all(map(_is_number, kinds))
     if meaning is Meaning.APPEND:
         if all(map(_is_list, choices)):
+            for choice in choices:
+                _check_immutable((get_args(choice) or [Any])[0], place.entry(), [])
             return rules.append
     elif kinds == [Counter]:
         return rules.ByKey(_rule_of_meaning(meaning, [int], place))
@@ -227,6 +230,33 @@ def _rule_of_meaning(meaning: Meaning, choices: list[Any], place: _Place) -> Rul
     raise place.refusal(f"{meaning!r} does not apply to {text}. {cure}")
 
 
+def _check_immutable(hint: Any, place: _Place, seen: list[Any]) -> None:
+    """`APPEND` knows an item by its content, so it would take an edited item for a new one. Raises `TypeError`."""
+    hint = _unwrapped(hint)[0]
+    kind = _class_of(hint)
+    if hint in seen or hint is ... or _is_scalar(hint):
+        return
+    seen.append(hint)
+    if isinstance(hint, UnionType):
+        parts = [(one, place) for one in get_args(hint)]
+    elif kind in (tuple, frozenset, frozendict) and get_args(hint):
+        parts = [(one, place.entry()) for one in get_args(hint)]
+    elif _is_record(kind) and _is_frozen(kind):
+        hints = _field_hints(hint)
+        parts = [(hints.get(name, Any), place.field(name)) for name in field_names_of(kind) or ()]
+        parts += [(one, place.subclass(one)) for one in type.__subclasses__(kind)]
+    elif isinstance(hint, str | ForwardRef):
+        raise place.refusal(_cure(hint))
+    else:
+        raise place.refusal(
+            f"{Meaning.APPEND!r} is for items that never change, and a value of {_text(hint)} can be changed. "
+            "Keep the items in a dict by id. If they never change, declare them with frozen classes, tuples and plain values. "
+            "Or merge the list with a function of (base, earlier, later)"
+        )
+    for part, within in parts:
+        _check_immutable(part, within, seen)
+
+
 def _cure(hint: Any) -> str:
     """Why a type needs a rule, and the annotation to write."""
     kind, text = _class_of(hint), _text(hint)
@@ -238,8 +268,8 @@ def _cure(hint: Any) -> str:
         )
     if _is_list(hint):
         return (
-            f"a list can mean several things. Write Annotated[{text}, quorate.Merge.APPEND] to keep the new items of both "
-            "owners, or use LATEST or a function of (base, earlier, later)"
+            f"a list can mean several things. If its items never change, write Annotated[{text}, quorate.Merge.APPEND] to keep "
+            "the new items of both owners. Otherwise keep them in a dict by id, or use LATEST or a function of (base, earlier, later)"
         )
     if isinstance(hint, str | ForwardRef):
         return f"its type {text} is not defined yet. Define or import that before the Merge is created"
@@ -302,12 +332,22 @@ def _is_record(kind: Any) -> bool:
     return field_names_of(kind) is not None and not is_given(kind)
 
 
+def _is_frozen(kind: Any) -> bool:
+    """Whether the fields of a record cannot be assigned."""
+    if is_model(kind):
+        return bool(kind.model_config.get("frozen"))
+    options = getattr(kind, "__dataclass_params__", None) or getattr(kind, "__struct_config__", None)
+    return issubclass(kind, tuple) if options is None else bool(options.frozen)
+
+
 def _is_plain(hint: Any) -> bool:
     """Whether a value can only be replaced, as a string, an enum or a date. It then needs no rule."""
     hint, notes = _unwrapped(hint)
     kind = _class_of(hint)
     if any(isinstance(note, Meaning) or _is_function(note) for note in notes):
         return False
+    if isinstance(hint, UnionType):
+        return all(map(_is_plain, get_args(hint)))
     if kind in (Literal, type, NoneType, bool, str, bytes):
         return True
     if not isinstance(kind, type) or _is_number(kind) or _is_record(kind):

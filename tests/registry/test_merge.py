@@ -127,6 +127,31 @@ def test_a_list_has_the_removals_and_new_items_of_both(gone_earlier, gone_later,
     assert merge(Log[str | int], without(()), earlier, later) == expected
 
 
+@few
+@given(st.lists(words), st.lists(words), st.lists(words))
+def test_a_list_counts_its_items_wherever_they_are(base, earlier, later):
+    before, one, other = Counter(base), Counter(earlier), Counter(later)
+    expected = (before & one & other) + (one - before) + (other - before)
+    assert Counter(merge(Log[str], base, earlier, later)) == expected
+
+
+@pytest.mark.parametrize(
+    ("base", "earlier", "later", "expected"),
+    [
+        ("abc", "bca", "bca", "bca"),  # both rotate
+        ("db", "abd", "bcd", "bdac"),  # both append and sort
+        ("abc", "bca", "bc", "bc"),  # one reorders, and the other removes
+        ("abc", "bc", "cba", "cb"),
+        ("abc", "cba", "abcd", "cbad"),  # only one reorders
+        ("abc", "abcd", "cba", "cbad"),
+        ("aba", "ab", "abac", "abc"),  # one of two equal items is removed
+        ("aba", "bac", "abad", "bacd"),
+    ],
+)
+def test_a_new_order_neither_doubles_an_item_nor_brings_one_back(base, earlier, later, expected):
+    assert merge(Log[str], [*base], [*earlier], [*later]) == [*expected]
+
+
 # -- the first state
 
 
@@ -375,9 +400,10 @@ class Open(pydantic.BaseModel, extra="allow"):
         (int, "State.part: a number can mean several things. Write Annotated[int, quorate.Merge.ADD]"),
         (dict[str, Box[float | None]], "State.part[...].count: a number"),
         (Counter[str], "Annotated[collections.Counter[str], quorate.Merge.ADD]"),
-        (list[str], "Write Annotated[list[str], quorate.Merge.APPEND]"),
+        (list[str], "If its items never change, write Annotated[list[str], quorate.Merge.APPEND]"),
         (tuple[str, str], "Write Annotated[tuple[str, str], quorate.Merge.LATEST]"),
         (str | set[str], "Write Annotated[str | set[str], quorate.Merge.LATEST]"),
+        (Annotated[int | float, "metres"] | None, "State.part: a number"),
         (Opaque, "there is no rule for Opaque"),
         (Any, "Any does not say what it holds"),
         (dict, "dict does not say what it holds"),
@@ -405,6 +431,59 @@ def test_a_subclass_is_examined_with_its_base():
     dog = make_dataclass("Dog", [("age", int)], bases=(pet,))
     with pytest.raises(TypeError, match=re.escape("Pet(Dog).age")):
         Merge(pet, first=dog(1))
+
+
+# -- the items of a list
+
+
+class FrozenStruct(msgspec.Struct, frozen=True):
+    replies: tuple[FrozenStruct, ...]
+
+
+@dataclass(frozen=True)
+class Sealed[T]:
+    part: T
+
+
+@dataclass(frozen=True)
+class Event:
+    pass
+
+
+@dataclass(frozen=True)
+class Tagged(Event):
+    tags: set[str]
+
+
+@pytest.mark.parametrize(
+    ("item", "path"),
+    [
+        (Game, ""),
+        (Validated, ""),
+        (Open, ""),
+        (Struct, ""),
+        (Typed, ""),
+        (Opaque, ""),
+        (Any, ""),
+        (dict[str, str], ""),
+        (str | Log[str], ""),
+        (tuple[str, list[str]], "[...]"),
+        (frozendict[str, Game], "[...]"),
+        (Sealed[Sealed[Game]], ".part.part"),
+        (Event, "(Tagged).tags"),
+    ],
+)
+def test_a_list_of_items_that_can_change_is_refused(item, path):
+    message = re.escape(f"state[...]{path}: ") + ".*items that never change.*Keep the items in a dict by id"
+    with pytest.raises(TypeError, match=message):
+        Merge(Log[item], first=[])
+
+
+def test_a_list_takes_all_items_that_cannot_change():
+    values = float | Decimal | date | Level | Pid | Literal["a"] | None
+    records = Frozen | Model | Row | FrozenStruct | Sealed[int]
+    kind = Log[values | records | tuple[str, int] | frozenset[str] | frozendict[str, Count]]
+    assert merge(kind, [], [Row()], [Frozen()]) == [Row(), Frozen()]
 
 
 # -- the defaults of a record that both owners create
