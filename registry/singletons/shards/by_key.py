@@ -439,9 +439,6 @@ class StatesByKey:
             state, decision = left.interrupted or left.state, decide(left, record.last, unused=False)
             if merges is None:
                 if not left.is_saved:  # otherwise the later owner began with that state
-                    reachable(
-                        "partitions: a state that was left is dropped, because the object was used since"
-                    )
                     shard.dropped(key, Drop.NO_RECONCILE, used_since)
             elif not isinstance(decision, Merge):
                 shard.dropped(key, Drop.NO_BASE, OVERLAP, left.node, level=logging.ERROR)
