@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
+from redis import Redis
 
 REQUIRED = ("initdb", "postgres", "pgbouncer", "redis-server", "etcd", "openssl", "chromium")
 POSTGRES_USER = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root
@@ -107,7 +108,15 @@ def pgbouncer(server, pool_size=5):
 
 @contextmanager
 def redis(data, port, *options):
-    """Runs a server, and yields its address. It is killed at the end, so it writes no last snapshot."""
-    command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", data, *options]
-    with serving(command, "ready to accept", stop=signal.SIGKILL):
+    """Runs a durable server, and yields its address. It is killed at the end, so it writes no last snapshot.
+
+    If `data` has a snapshot, the server goes back to that, as after a restore.
+    """
+    restores = Path(data, "dump.rdb").exists()
+    command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", data]
+    durable = ["--appendfsync", "always", "--appendonly", "no" if restores else "yes"]
+    with serving([*command, *durable, *options], "ready to accept", stop=signal.SIGKILL):
+        if restores:  # with a log from the start, it would have ignored the snapshot
+            with Redis("127.0.0.1", port) as admin:
+                admin.config_set("appendonly", "yes")
         yield f"redis://127.0.0.1:{port}"

@@ -43,9 +43,6 @@ def move(
             help="tables (of a SQL store), voters, coordination, postgresql://..., redis://... or sqlite://PATH."
         ),
     ],
-    force: Annotated[
-        bool, typer.Option("--force", help="Also move to a Redis that may lose states.")
-    ] = False,
     at: At = None,
     access: Access = ACCESS,
     json: Json = False,
@@ -59,7 +56,7 @@ def move(
 
     From now on, idle partitions are released, also in a cluster that began before version 0.4.0.
     """
-    follower = _Follower(connect.chosen_node(at, access), access, force=force)
+    follower = _Follower(connect.chosen_node(at, access), access)
     status = run_command(follower.move(address := _address(to)))
     if json:
         output.print_json(status)
@@ -85,8 +82,8 @@ def status(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
 class _Follower:
     """Begins a move, and prints its progress on stderr."""
 
-    def __init__(self, node: str | None, access: Access, *, force: bool) -> None:
-        self._node, self._access, self._force = node, access, force
+    def __init__(self, node: str | None, access: Access) -> None:
+        self._node, self._access = node, access
         self._clock = real_runtime().clock
         self._first: Status | None = None
         self._last: Status = {}
@@ -108,9 +105,8 @@ class _Follower:
 
     async def _follow(self, client: Client, address: str) -> Status:
         if self._first is None:
-            self._first = cast(
-                "Status", await client.request("move_states", [address, self._force], timeout_s=BEGIN_S)
-            )
+            request = [address, False]  # a node of 0.7.0 expects a second field, `force`
+            self._first = cast("Status", await client.request("move_states", request, timeout_s=BEGIN_S))
             self._replied_at = self._clock.monotonic()
             if self._first["phase"] == "settled":
                 return self._first

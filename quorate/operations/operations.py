@@ -282,8 +282,8 @@ class Operations:
         """Without arguments, this only says how far a move is."""
         move = self._parts.singletons.states_move
         if args is not None:
-            address, force = args
-            await move.begin(str(address), force=bool(force))
+            address, *_ = args
+            await move.begin(str(address))
         return (await move.status())._asdict()
 
     async def _cordon(self, cordoned: Any) -> object:

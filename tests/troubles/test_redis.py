@@ -52,11 +52,12 @@ class Server:
         self.url = self._stack.enter_context(servers.redis(self._folder, self._port))
         self.admin = self._stack.enter_context(redis.Redis.from_url(self.url))
 
-    def restart_slowly(self):
+    async def restart_slowly(self):
         """Afterwards, the server loads its snapshot until `key-load-delay` is set to 0."""
         self.admin.mset({f"filler {n}": bytes(range(256)) * 4 for n in range(5000)})
         self.admin.config_set("rdbcompression", "no")
-        self.admin.save()
+        self.admin.bgrewriteaof()
+        await until(lambda: not self.admin.info("persistence")["aof_rewrite_in_progress"])
         self._stack.close()
         command = [
             servers.program("redis-server"),
@@ -66,6 +67,7 @@ class Server:
             str(self._port),
             "--dir",
             self._folder,
+            *("--appendonly", "yes", "--appendfsync", "always"),
         ]
         slowly = ["--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024"]
         self._stack.enter_context(servers.serving([*command, *slowly], "loading rdb", stop=signal.SIGKILL))
@@ -94,7 +96,7 @@ def server(tmp_path):
 def test_calls_wait_while_the_server_loads_its_snapshot(server):
     async def main():
         await server.check()
-        server.restart_slowly()
+        await server.restart_slowly()
         async with server.node() as node:
             calls = asyncio.create_task(server.ledger.attempt(node, PATIENCE_S))
             await until(

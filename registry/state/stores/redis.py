@@ -1,16 +1,15 @@
 """States in Redis or Valkey. Needs `quorate[redis]`.
 
-A write is as durable as the server makes it: set `appendonly yes`, `appendfsync always` and `maxmemory-policy noeviction`.
+A write is only as durable as the server makes it. So no request is sent until the server has passed `redis_durability.py`.
 
     quorate:{<owner>}:fence        the fence; with a space behind it if the set has listed itself
     quorate:{<owner>}:keys         a set: the names of the hashes, and its own name
     quorate:{<owner>}:parts:<key>  a hash: the parts of one state; owner and key are in hex
 
-Redis may evict any of these keys, so each vouches for the next. A missing hash is an empty state only if the set does not list
+If its settings change later, Redis may evict any of these keys, so each vouches for the next. A missing hash is an empty state only if the set does not list
 it, and the set is whole. Earlier versions ignore the space, and write fences without it.
 """
 
-import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
@@ -23,9 +22,9 @@ from quorate.registry.errors import StateUnavailable
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .redis_clients import RedisClients
+from .redis_durability import require_durable
+from .redis_url import promises_durability
 from .shared import Shared
-
-log = logging.getLogger("quorate.registry")
 
 PAGE = 1000  # parts or keys in one request
 READS_AT_ONCE, FENCES_AT_ONCE = 16, 120  # in one round trip
@@ -112,7 +111,8 @@ class RedisStates(CheckedStore):
         self._fences = Shared(self._clients.start, self._get_fences, FENCES_AT_ONCE)
         self._claims = Shared(self._clients.start, self._call_all, FENCES_AT_ONCE)
         self._reads = Shared(self._clients.start, self._call_all, READS_AT_ONCE)
-        self._knows_policy = False
+        self._is_promised = promises_durability(url)
+        self._is_durable = False  # the server has passed the check
 
     async def fence(self, owner: bytes) -> Fence | None:
         return _fence_in(await self._fences.ask(owner))
@@ -189,21 +189,6 @@ class RedisStates(CheckedStore):
                 return [f"{run} {client.connection_pool.connection_kwargs.get('db', 0)}"]
         return ()
 
-    async def needs_for_durability(self) -> str:
-        info: dict[str, Any] = {}
-        async with self._server() as client:
-            with suppress(
-                ResponseError
-            ):  # the user may lack the permissions; for CONFIG, most hosted servers do
-                info |= await client.info()
-                info |= await client.config_get("appendfsync")
-        has = {
-            "appendonly yes": info.get("aof_enabled"),
-            "appendfsync always": info.get("appendfsync") == "always",
-            "maxmemory-policy noeviction": not info.get("maxmemory_policy", "").startswith("allkeys"),
-        }
-        return " and ".join(f"`{one}`" for one in has if not has[one])
-
     async def accept_losses(self) -> None:
         async with self._server() as client:
             async for owner, key in self._scan(client, "parts:*"):
@@ -251,20 +236,10 @@ class RedisStates(CheckedStore):
     async def _server(self) -> AsyncIterator[Any]:
         with untraced():
             async with self._clients.one() as client:
-                if not self._knows_policy:
-                    await self._warn_of_eviction(client)
+                if not self._is_durable:
+                    await require_durable(client, promised=self._is_promised)
+                    self._is_durable = True
                 yield client
-
-    async def _warn_of_eviction(self, client: Any) -> None:
-        policy = ""
-        with suppress(ResponseError):  # the user may lack the permission
-            policy = (await client.info("memory")).get("maxmemory_policy", "")
-        if policy.startswith("allkeys") and not self._knows_policy:
-            log.warning(
-                "Redis has the maxmemory-policy %s, so it deletes stored states when it is full. Set noeviction",
-                policy,
-            )
-        self._knows_policy = True
 
 
 def _keys(owner: bytes, *keys: bytes) -> list[str]:

@@ -4,7 +4,7 @@ An error names the parameter and never a value, because a malformed URL can have
 
 Celery's `redis+socket://` names a socket, and `ssl=true` or `tls=true` means `rediss://`. `ssl_cert_reqs` is `none`,
 `optional` or `required`. Parameters that tune other clients, such as `decode_responses`, are ignored. Unknown parameters
-are refused.
+are refused. `durable=true` is Quorate's own: see `redis_durability.py`.
 """
 
 import logging
@@ -57,6 +57,7 @@ def client_url(text: str, attempt: Callable[[str], object]) -> str:
     """Raises `BadRedisUrl`. `attempt(url)` raises if the installed client cannot use a URL. It must not connect."""
     parts = _split(text)
     given = _parameters(parts)
+    given.pop("durable", None)
     scheme = _take_tls(_SCHEMES[parts.scheme], given)
     base = f"{scheme}://{parts.netloc}{parts.path}"
     for name in (None, *given):
@@ -70,6 +71,14 @@ def client_url(text: str, attempt: Callable[[str], object]) -> str:
             "the path of the Redis URL is not the number of a database, so the states are in database 0"
         )
     return f"{base}?{urlencode(given)}"
+
+
+def promises_durability(text: str) -> bool:
+    """Whether the user vouches for the settings that the server hides. Raises `BadRedisUrl`."""
+    promised = _FLAGS.get(_parameters(_split(text)).get("durable", "false").lower())
+    if promised is None:
+        raise BadRedisUrl("durable in the Redis URL must be true or false")
+    return promised
 
 
 def _split(text: str) -> SplitResult:
@@ -101,7 +110,7 @@ def _parameters(parts: SplitResult) -> dict[str, str]:
         name = _SYNONYMS.get(written.lower(), written.lower())
         if name in _IGNORED.split() or not (value or "@" in name):
             continue
-        if name != "ssl" and name not in _FOR_CLIENT.split():
+        if name not in ("ssl", "durable") and name not in _FOR_CLIENT.split():
             if "@" in parts.query or not name.isidentifier():  # the name may be a piece of the password
                 raise BadRedisUrl(_MALFORMED)
             if "password" in given:

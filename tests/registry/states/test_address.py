@@ -180,7 +180,10 @@ def test_a_bad_parameter_of_redis_is_named_without_its_value(rest):
     assert "secret" not in "".join(traceback.format_exception(raised.value))
 
 
-@pytest.mark.parametrize("url", ["http://db", "redis://db:port", "redis://db?db=x", "rediss://db?ssl=false"])
+@pytest.mark.parametrize(
+    "url",
+    ["http://db", "redis://db:port", "redis://db?db=x", "rediss://db?ssl=false", "redis://db?durable=x"],
+)
 def test_a_bad_redis_url_is_also_a_value_error(url):
     with pytest.raises(ValueError, match="Redis URL") as raised:
         RedisStates(url)

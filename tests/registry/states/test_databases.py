@@ -19,6 +19,7 @@ from redis.exceptions import ReadOnlyError
 from quorate import CallError, DoesNotStart, Fence, Node, StaleFence
 from quorate.cli import main as command
 from quorate.registry import state_store
+from quorate.registry.errors import StateUnavailable
 from quorate.registry.state.stores.port import StateWrite
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
@@ -217,11 +218,46 @@ def test_the_database_of_the_release_opens_but_not_for_a_new_cluster(kind, folde
 # Redis
 
 
+def test_a_redis_that_may_lose_states_is_refused_until_it_gets_the_cure(folder, stack):
+    forgetful = "--appendonly no --appendfsync everysec --maxmemory-policy allkeys-lru"
+    url = stack.enter_context(servers.redis(folder, free_port(), *forgetful.split()))
+    cure = "CONFIG SET appendonly yes appendfsync always maxmemory-policy noeviction"
+    settings = {"cookie": COOKIE, "states": f"{url}?durable=true", "exports": [Ledger], "tune_gc": False}
+
+    async def main():
+        async with Redis.from_url(url) as client, Node("a@127.0.0.1", store="memory", **settings) as node:
+            with pytest.raises(DoesNotStart, match=f"`{cure}`, and then `CONFIG REWRITE`"):
+                await node.entity(Ledger, "ada").within(60).call(Ledger.put, a=1)
+            assert not node.health().ready and await client.keys() == []
+            await client.execute_command(*cure.split())
+            await node.ready(timeout_s=60)
+            await node.entity(Ledger, "bob").within(60).call(Ledger.put, a=1)
+
+    run(main())
+
+
+@pytest.mark.parametrize("forbidden", [["CONFIG"], ["CONFIG", "INFO"]], ids=" ".join)
+def test_a_redis_that_hides_its_settings_needs_a_promise(forbidden, folder, stack):
+    options = [word for name in forbidden for word in ("--rename-command", name, "")]
+    url = stack.enter_context(servers.redis(folder, free_port(), *options))
+
+    async def load(url):
+        store = state_store(url)
+        try:
+            return await store.load(b"owner", b"key")
+        finally:
+            await store.close()
+
+    with pytest.raises(StateUnavailable, match=r"`appendfsync always`.*durable=true"):
+        run(load(url))
+    assert run(load(f"{url}?durable=true")) == {}
+
+
 @pytest.mark.parametrize(
     "evicted", [["parts:?*"], ["parts:?*", "keys"], ["parts:?*", "keys", "fence"]], ids=" ".join
 )
-def test_an_evicted_entity_is_refused_until_the_loss_is_accepted(evicted, folder, stack, tmp_path, caplog):
-    url = stack.enter_context(servers.redis(folder, free_port(), "--maxmemory-policy", "allkeys-lru"))
+def test_an_evicted_entity_is_refused_until_the_loss_is_accepted(evicted, folder, stack, tmp_path):
+    url = start("redis", folder, stack)
     name = f"a@127.0.0.1:{free_port()}"
 
     async def evict(client):
@@ -245,7 +281,6 @@ def test_an_evicted_entity_is_refused_until_the_loss_is_accepted(evicted, folder
                 await ledger.call(Ledger.put, a=1)
 
     run(main())
-    assert "maxmemory-policy allkeys-lru" in caplog.text
 
 
 def test_an_eviction_from_the_redis_of_the_release_is_noticed(folder, stack):

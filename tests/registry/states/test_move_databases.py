@@ -6,6 +6,7 @@ import logging
 from functools import partial
 
 import pytest
+from redis.asyncio import Redis
 
 from quorate import Timing
 from quorate.cli import main
@@ -22,7 +23,6 @@ from .test_databases import COOKIE, sql, start
 folder, stack = test_databases.folder, test_databases.stack
 # A lost session would refuse a move. A longer lifetime would delay each test that has a data directory.
 running = partial(test_databases.running, timing=Timing(session_ttl_s=8.0, request_s=30.0))
-DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ async def states(*arguments):
 def test_the_command_takes_the_states_through_all_databases(name, folder, stack, capsys, caplog, monkeypatch):
     caplog.set_level(logging.INFO)
     postgres, sqlite = start("postgres", folder, stack), start("sqlite", folder, stack)
-    redis = stack.enter_context(servers.redis(folder, free_port(), "--requirepass", "s3cret", *DURABLE))
+    redis = stack.enter_context(servers.redis(folder, free_port(), "--requirepass", "s3cret"))
     targets, expected = ["voters", postgres, sqlite, redis.replace("//", "//:s3cret@")], {}
 
     async def check(node):
@@ -95,19 +95,21 @@ def test_a_target_that_cannot_work_is_refused(name, tmp_path, capsys, target, la
 
 
 @pytest.mark.long
-def test_a_move_to_a_redis_that_forgets_has_to_be_forced(name, folder, stack, capsys):
+def test_a_move_to_a_redis_that_forgets_is_refused(name, folder, stack, capsys):
     redis = stack.enter_context(servers.redis(folder, free_port(), "--maxmemory-policy", "allkeys-lru"))
 
     async def body():
         async with running(None, name, data_dir=folder / "a") as node:
             await node.entity(Ledger, 1).within(60).call(Ledger.put, a=1)
             assert await states("move", redis) == 1
-            assert await states("move", redis, "--force") == 0
+            async with Redis.from_url(redis) as admin:
+                await admin.config_set("maxmemory-policy", "noeviction")
+            assert await states("move", redis) == 0
             assert await asyncio.to_thread(main, ["accept-states", "--yes"]) == 0
 
     run(body())
     out, err = capsys.readouterr()
-    assert "`appendonly yes` and `appendfsync always` and `maxmemory-policy noeviction`" in err
+    assert "`CONFIG SET maxmemory-policy noeviction`" in err
     assert f"The node's states are in {redis}" in out
 
 
