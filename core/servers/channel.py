@@ -20,7 +20,7 @@ Messages are lists, to which a later version may append fields:
     opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes, life, digests
     reply    node, creation and serial of the outlet, whether later items are encoded, the first item, life, digests. None: there are no items
     batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error), life, digests
-    doubt    why the items that are being skipped may be new; or empty: the skipping is over
+    doubt    only from a producer up to 0.7.0, before its reply: why the items that it skips may be new; or empty
     credit   the position and the bytes at which the outlet has to wait
 
 The producer sets `life` and `digests` with its items. The consumer names the last ones when it opens another channel. 0.4.0 has no digests.
@@ -51,7 +51,6 @@ from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.safe_logger import LOSS
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOCONNECTION, NORMAL, Down, MonitorRef, Pid
@@ -216,9 +215,6 @@ class Outlet(_End):
     def fail(self, error: Exception) -> None:
         self._end(error)
 
-    def doubt(self, text: str) -> None:
-        self._send([text], WhenFull.OWED)
-
     def ticket(self, here: Pid) -> Ticket | None:
         if self.over:
             return None
@@ -376,7 +372,9 @@ class Inlet(_End):
         return [me.node, me.creation, me.serial, *credit, timeout_s, resumes, self.life, digests]
 
     def opened(self, reply: Any) -> None:
-        """Raises `DecodeError`."""
+        """Raises `DecodeError` and `ResultLost`."""
+        if self.doubt:
+            raise ResultLost(self.doubt)
         if reply is None:
             self._ended = []
         elif type(reply) is list and list(map(type, reply[:4] + reply[5:6])) == _REPLY:
@@ -448,11 +446,7 @@ class Inlet(_End):
                 self.close()
             self._wake()
         elif type(message) is list and message and type(message[0]) is str:
-            self.doubt = message[0][:1000]
-            if self.doubt:
-                self.kernel.limited_log.warning(
-                    "a resumed stream may miss items: %s [notice]", self.doubt, extra=LOSS
-                )
+            self.doubt = self.doubt or message[0][:1000]
         elif type(message) is Down:
             if message.ref != self._owner:
                 self._batches.append([-1, 0, [], self._broken(message), 0])

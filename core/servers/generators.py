@@ -49,8 +49,7 @@ def stream_position() -> int:
                 yield line
 
     It is 0, unless the stream of an `@idempotent` method goes on after a break. A method that does not ask runs from its
-    beginning, and that many of its items are dropped. If they differ from those that the caller has, its node logs a warning,
-    and it gets `ResultLost` unless the method catches up within the timeout.
+    beginning, and that many of its items are dropped. If they differ from those that the caller has, it gets `ResultLost`.
     Raises `RuntimeError` outside of a stream, and after the first `yield`.
     """
     producer = _PRODUCER.get()
@@ -207,7 +206,7 @@ class Producer:
     def _digest(self, item: object) -> bytes:
         """Keep checksums of the first 1, 2, 4, ... items and of all. So a live view is noticed long before it has caught up.
 
-        A difference alone is no error, because it may be only a timestamp. Returns the encoded item.
+        A difference fails the stream, because the items that are being dropped may be new. Returns the encoded item.
         """
         outlet, before = self.outlet, self.outlet.position - self._repeats
         try:
@@ -218,13 +217,11 @@ class Producer:
         outlet.digests = outlet.digests[: 4 * before.bit_length()] + crc.to_bytes(4)
         is_comparable = self._repeats == 1 or (self._repeats and (before + 1).bit_count() == 1)
         if is_comparable and self._had and not self._had.startswith(outlet.digests):
-            self._had = b""
-            outlet.doubt(
-                f"{outlet.what} was started again in {self._cell.describe()}. Its first {self._start} items are skipped, but "
-                "differ from those that were read. Call quorate.stream_position() before the first yield, so that none is skipped"
+            text = (
+                f"{outlet.what} was started again, and its first {self._start} items differ from those that were read, so "
+                "it cannot go on. Call quorate.stream_position() before the first yield, and yield the items after that position"
             )
-        if self._repeats == 1 and not self._had:
-            outlet.doubt("")
+            outlet.fail(ResultLost(text))
         return data
 
     def _of_the_method(self, error: asyncio.CancelledError) -> asyncio.CancelledError:

@@ -400,12 +400,10 @@ def test_first_mistakes_say_what_to_use(anywhere: Play, caplog: pytest.LogCaptur
 
 
 @pytest.mark.parametrize(
-    ("again", "warns"),
+    ("again", "fails"),
     [([0, {0, 8}, 2, 3, 4], False), ([0, {8, 0}, 2, 3, 4], False), ([0, {0, 8}, 2, 3, 9], True), ([9], True)],
 )
-def test_the_reader_is_warned_if_skipped_items_differ(
-    again: list[Any], warns: bool, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_the_reader_fails_if_skipped_items_differ(again: list[Any], fails: bool) -> None:
     runs = [[0, {0, 8}, 2, 3, 4], [*again, 5], [*again, 5, 6]]
 
     class View(GenServer):
@@ -417,12 +415,11 @@ def test_the_reader_is_warned_if_skipped_items_differ(
 
     async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
         stream = a.ref((await sim.start("n2", b.start(View))).pid, View).stream(View.watch)
-        with pytest.raises(CallTimeout if len(again) == 5 else ResultLost):
+        with pytest.raises(ResultLost, match="stream_position") if fails else pytest.raises(CallTimeout):
             async for item in stream:
                 if item in (4, 5):
                     sim.reset("n1", "n2")
                     await asyncio.sleep(1)  # until there can be a new link
-        assert stream.position == (7 if len(again) == 5 else 5)
+        assert stream.position == (5 if fails else 7)
 
     simulated(main)
-    assert caplog.text.count("may miss items") == warns

@@ -1,7 +1,6 @@
 """A warning that a correct program can get is shown to its test, and does not fail it."""
 
 import asyncio
-import time
 from dataclasses import dataclass
 
 import pytest
@@ -16,16 +15,13 @@ class Count:
 
 
 class Advised(quorate.Durable[Count]):
-    @quorate.idempotent
-    async def times(self):
-        for _ in range(4):
-            await asyncio.sleep(1)
-            yield time.time()
-
     def begin(self) -> None:
         quorate.Ref.of(self).after_save(Advised.poll)
         self.set_reminder(self.poll, after_s=5)
         self.set_reminder(self.decline, after_s=10)
+
+    def plan_to_decline(self) -> None:
+        self.set_reminder(self.decline, after_s=1)
 
     @quorate.reentrant
     async def poll(self) -> None:
@@ -41,16 +37,14 @@ class Advised(quorate.Durable[Count]):
         raise OSError("a real problem")
 
 
-def resume_a_stream(box):
-    items = iter(box.entity(Advised, 1).within(40).stream(Advised.times))
-    next(items)
-    box.restart()
-    assert len(list(items)) == 3
+def decline_a_reminder(box):
+    box.entity(Advised, 1).call(Advised.plan_to_decline)
+    box.advance(2)
 
 
 def test_a_notice_is_logged_and_fails_no_test(caplog):
     with quorate.Sandbox(Advised) as box:
-        resume_a_stream(box)
+        decline_a_reminder(box)
     assert [one.levelname for one in caplog.records if "[notice]" in one.getMessage()] == ["WARNING"]
 
 
@@ -72,11 +66,11 @@ def test_advice_is_no_problem_unless_the_test_asks_for_it():
 
 def test_a_test_can_fetch_a_notice():
     with quorate.Sandbox(Advised) as box:
-        resume_a_stream(box)
-        assert "may miss items" in box.problems()[0] and not box.problems()
+        decline_a_reminder(box)
+        assert "is not repeated" in box.problems()[0] and not box.problems()
 
 
 def test_advice_hides_no_problem():
     with pytest.raises(SimulationError, match="a real problem"), quorate.Sandbox(Advised) as box:
-        resume_a_stream(box)
+        decline_a_reminder(box)
         box.entity(Advised, 1).cast(Advised.fail)
