@@ -20,14 +20,21 @@ from tests.consensus.engines.etcd.members import Members
 from tests.core.links.support import until
 from tests.support import run
 
-from .test_members import COUNTER, Counter
+from .test_members import Counter
 from .test_node import names, node
 
 
-async def incremented(name: str, **store: Any) -> tuple[int, int]:
+class Unsaved(Counter):
+    copy_every_s = 600
+
+    def reconcile(self, parked: quorate.Parked[int]) -> None:
+        self.n += parked.state - (parked.base or 0)
+
+
+async def incremented(name: str, kind: type[Counter] = Counter, **store: Any) -> tuple[int, int]:
     """Start a node with this store, increment the counter, and stop the node. Returns its value and its fence."""
-    async with quorate.Node(name, cookie="a cookie for tests", exports=[Counter], **store) as one:
-        value = await (await one.singleton(COUNTER)).within(30).call(Counter.incr)
+    async with quorate.Node(name, cookie="a cookie for tests", exports=[kind], **store) as one:
+        value = await (await one.singleton(quorate.Name(kind, "counter"))).within(30).call(Counter.incr)
         status = one.singletons.status_of("counter")
         assert status is not None and status.fence is not None
         await one.drain(10)
@@ -73,11 +80,11 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
         voters = await names("a", "b", "c")
         async with AsyncExitStack() as stack:
             nodes = [
-                await stack.enter_async_context(node(x, voters, tmp_path, exports=[Counter], preset="lan"))
+                await stack.enter_async_context(node(x, voters, tmp_path, exports=[Unsaved], preset="lan"))
                 for x in voters
             ]
             await until(lambda: len(nodes[2].members()) == 3)
-            counter = (await nodes[2].singleton(COUNTER)).within(30)
+            counter = (await nodes[2].singleton(quorate.Name(Unsaved, "counter"))).within(30)
             await nodes[2].singletons.move("counter", voters[2])
             await until(lambda: nodes[2].singletons.pid_of("counter") is not None)
             await counter.call(Counter.incr)
@@ -96,7 +103,7 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
         assert f"1 on {c}, such as 'counter'" in capsys.readouterr().err
         copy.append("--force")
     assert main(copy) == DONE
-    assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 2  # it has saved before its reply
+    assert run(incremented(a, Unsaved, data_dir=tmp_path / "new"))[0] == 1 + drained
     assert main(["store", "copy", str(tmp_path / "new"), str(tmp_path / "next"), "--name", a]) == DONE
     assert ("earlier owners" in capsys.readouterr().err) != drained
 

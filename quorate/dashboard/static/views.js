@@ -178,7 +178,7 @@ function nodes(page, data) {
     ["PID", (row) => String(row.process_id ?? "–"), "num"],
     ["Version", (row) => row.version ?? "–", "wide"],
     ["Singletons", (row) => number(row.owned - row.partitions), "num"],
-    ...(data.rows.some((row) => row.partitions) ? [["Entity partitions", (row) => number(row.partitions), "num"]] : []),
+    ...(data.rows.some((row) => row.partitions) ? [["Partitions", (row) => number(row.partitions), "num"]] : []),
     ["Loop delay", measured("loop_delay_s", seconds), "num"],
     ["Fsync p99", measured("fsync_p99_s", seconds), "num"],
     ["Behind", measured("behind", number), "num"],

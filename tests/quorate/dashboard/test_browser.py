@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, ViewportSize, async_playwright, expect
 
-from quorate import Name, Node, RemoteError, only_one
+from quorate import CalleeExited, Name, Node, RemoteError, only_one
 from quorate.consensus import Timing
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import KEYS, VIEWS
@@ -439,7 +439,8 @@ def test_the_page_shows_parked_and_dropped_states(tmp_path: Path) -> None:
             for name, ref in refs.items():
                 await one.view("now")
                 await ref.call(Album.add)
-                await ref.call(Album.leave)
+                with pytest.raises(CalleeExited):
+                    await ref.call(Album.leave)
                 await page.locator(".troubles a", has_text=name).click()
                 await expect(card).to_contain_text("a state was dropped on shop")
             await refs["home"].call(Album.outgrow_the_store)

@@ -32,7 +32,7 @@ class Views(quorate.Singleton[int], name="Views"):
         self.count += 1
 
     def leave(self):
-        raise quorate.Exit("normal", reply=None)
+        raise quorate.Exit("normal")
 
 
 class Likes(Views, name="Likes"):

@@ -22,6 +22,7 @@ from quorate import cli
 from quorate.consensus import Put
 from quorate.core.runtime.real import RealClock, real_runtime
 from quorate.core.runtime.real_disk import RealDisk, RealFile
+from tests.core.links.support import until
 from tests.quorate.node_in_thread import COOKIE
 from tests.quorate.test_node import names
 from tests.support import run
@@ -294,15 +295,16 @@ async def saves_are_overdue(cluster: Cluster, patch: pytest.MonkeyPatch) -> None
         def outgrow_the_store(self) -> None:
             self.photos = bytes(2_000_000)
 
+        def clear(self) -> None:
+            self.photos = b""
+
     voters = list(cluster.voters.values())
     async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Album]) as node:
         await node.ready(timeout_s=PATIENCE_S)
         await node.entity(Album, "ada").within(PATIENCE_S).call(Album.outgrow_the_store)
-        async with asyncio.timeout(PATIENCE_S):
-            while (node.vitals().save_overdue_s or 0) < 1:
-                await asyncio.sleep(0.1)
-        await node.entity(Album, "ada").within(PATIENCE_S).call(Album.retire)
-        assert node.vitals().oldest_unsaved_s == 0
+        await until(lambda: (node.vitals().save_overdue_s or 0) > 1)
+        await node.entity(Album, "ada").within(PATIENCE_S).call(Album.clear)
+        await until(lambda: node.vitals().oldest_unsaved_s == 0)
 
 
 async def a_state_was_dropped(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
@@ -322,13 +324,14 @@ async def a_state_was_dropped(cluster: Cluster, patch: pytest.MonkeyPatch) -> No
             pass
 
         def leave(self) -> None:
-            raise quorate.Exit("normal", reply=None)
+            raise quorate.Exit("normal")
 
     voters = list(cluster.voters.values())
     async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Tab]) as node:
         await node.ready(timeout_s=PATIENCE_S)
         await node.entity(Tab, "ada").within(PATIENCE_S).call(Tab.order)
-        await node.entity(Tab, "ada").within(PATIENCE_S).call(Tab.leave)
+        with pytest.raises(quorate.CalleeExited):
+            await node.entity(Tab, "ada").within(PATIENCE_S).call(Tab.leave)
         await cluster.type_next_block()
 
 
