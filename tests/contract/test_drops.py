@@ -129,12 +129,18 @@ class Tab(quorate.Singleton[int]):
         pass
 
     def leave(self):
-        raise quorate.Exit("normal", reply=None)
+        raise quorate.Exit("normal")
+
+
+def use_and_leave(tab):
+    tab.call(Tab.look)
+    with pytest.raises(quorate.CalleeExited):
+        tab.call(Tab.leave)
 
 
 def test_a_sandbox_shows_a_drop_and_does_not_fail():
     with quorate.Sandbox(Tab) as box:
-        box.entity(Tab, "ada").call(Tab.leave)
+        use_and_leave(box.entity(Tab, "ada"))
         box.settle()
         (problem,) = box.problems(advice=True)
         assert "'ada' (Tab) has ended in the middle of its work" in problem
@@ -143,7 +149,7 @@ def test_a_sandbox_shows_a_drop_and_does_not_fail():
             box.restart(crash=crash)
         assert box.problems(advice=True) == []
         for key in range(5):
-            box.entity(Tab, key).call(Tab.leave)
+            use_and_leave(box.entity(Tab, key))
         box.advance(5)
 
 
@@ -151,6 +157,6 @@ def test_a_sandbox_shows_a_drop_and_does_not_fail():
 def test_a_flood_of_drops_does_not_flood_the_log():
     with quorate.Sandbox(Tab) as box:
         for key in [*["ada"] * 100, *range(200)]:
-            box.entity(Tab, key).call(Tab.leave)
+            use_and_leave(box.entity(Tab, key))
         box.advance(60)
         assert RECORDS_LIMIT < len(box.problems(advice=True)) <= 3 * RECORDS_LIMIT

@@ -204,8 +204,6 @@ async def test_a_pause_keeps_the_copy_although_the_store_has_refused_a_write(sta
     assert await words(stage) == {key: ["a", "b", "unsaved"]}
 
 
-
-
 class MergesAndSavesInTerminate(Merges):
     async def terminate(self, reason):
         await self._commit()

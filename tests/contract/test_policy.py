@@ -242,7 +242,9 @@ class StubbornAndSeldom(Stubborn, Reconciles):
 @on_stage(Stubborn, StubbornAndSeldom)
 async def test_if_hand_over_raises_the_next_owner_goes_on_from_the_last_copy(stage):
     await stage.tell("save", "a")
-    assert await stage.ask("note", "b") == stage.seen(lambda key: None if "Seldom" in key else quorate.RemoteError)
+    assert await stage.ask("note", "b") == stage.seen(
+        lambda key: None if "Seldom" in key else quorate.RemoteError
+    )
     await stage.pin(SECOND)
     await stage.until_on(SECOND)
     assert await stage.ask("read") == stage.all_are(["a"])

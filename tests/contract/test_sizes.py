@@ -141,7 +141,7 @@ class ShrinksAndAssignsLast(Shrinks, AssignsLast):
 
 @pytest.mark.long
 @on_stage(Shrinks, ShrinksAndAssignsLast)
-async def test_a_parked_state_waits_while_the_merged_one_is_too_large_for_its_checkpoint(stage):
+async def test_a_merged_state_that_is_too_large_is_kept_and_may_only_shrink(stage):
     await stage.tell("note", "p" * 600_000)
     stage.sim.isolate(FIRST)
     await stage.until_on(SECOND)
@@ -149,8 +149,9 @@ async def test_a_parked_state_waits_while_the_merged_one_is_too_large_for_its_ch
     await stage.tell("note", "l" * 600_000)
     stage.sim.heal()
     await stage.sim.run_for(10)
-    await stage.tell("save", "later")
+    assert await stage.ask("save", "refused") == stage.all_are(quorate.RemoteError)
     await stage.tell("shorten")
+    await stage.tell("save", "later")
     await stage.sim.run_for(70)
     assert await words(stage) == stage.all_are(["later", "l" * 20, "p" * 20])
 
