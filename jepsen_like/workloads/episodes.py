@@ -97,7 +97,7 @@ class Diary(Singleton[list[str]]):
 
     async def plan(self, word: str, after_s: float) -> None:
         """Have a reminder add a word in memory."""
-        await self.set_reminder(self.remind, word, after_s=after_s)
+        await self.set_reminder(self.remind, word, after_s=after_s, name="remind")
 
     def remind(self, word: str) -> None:
         """The reminder of `plan`."""

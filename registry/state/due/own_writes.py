@@ -7,7 +7,17 @@ from quorate.core import Clock
 from quorate.registry.state.stores.owned import Pending
 
 from .delivery import Deliveries, running_reminder
-from .reminder import OWED, Changed, Following, Reminder, ReminderStatus, loses_a_call, replacing, statuses_of
+from .reminder import (
+    OWED,
+    Changed,
+    Following,
+    Reminder,
+    ReminderStatus,
+    loses_a_call,
+    lost_call_error,
+    replacing,
+    statuses_of,
+)
 
 
 class OwnWrites(ABC):
@@ -27,8 +37,8 @@ class OwnWrites(ABC):
         """All reminders of an entity, also those that were given up."""
         return statuses_of(await self._stored(key))
 
-    async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> bool:
-        """See `replacing`. Returns whether that `loses_a_call`."""
+    async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> None:
+        """See `replacing`. If that `loses_a_call`, this changes nothing, and raises `ValueError`."""
         loses = False
 
         def changes() -> Changed:
@@ -36,10 +46,11 @@ class OwnWrites(ABC):
             own = self._by_key.get(reminder.key, {})
             new = replacing(reminder, own.get, self._clock.wall(), starts=starts, timed=timed)
             loses = loses_a_call(reminder, own.get(reminder.name), new)
-            return new
+            return {} if loses else new
 
         await self._change(reminder.key, changes).result()
-        return loses
+        if loses:  # not in `changes`, whose errors would count as those of the store
+            raise lost_call_error(reminder)
 
     def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
         """Begin to cancel one reminder of an entity, or all (None). May return None if there never were any.

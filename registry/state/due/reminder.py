@@ -228,6 +228,14 @@ def loses_a_call(reminder: Reminder, earlier: Reminder | None, changed: Changed)
     return earlier.arguments != reminder.arguments and not earlier.given_up
 
 
+def lost_call_error(reminder: Reminder) -> ValueError:
+    """The refusal of a reminder that `loses_a_call`."""
+    return ValueError(
+        f"the reminder {reminder.name!r} is pending with other arguments, so this one was not set. To have both, give each its "
+        f"own name=. To replace the earlier one, pass name={reminder.name!r}"
+    )
+
+
 def first_time(now: float, after_s: float | None, at: datetime | None, every_s: float | None) -> float:
     """When a reminder with these arguments of `set_reminder` is due. Raises `TypeError` and `ValueError`."""
     if every_s is not None and not (isinstance(every_s, int | float) and 0.001 <= every_s < LATEST):

@@ -62,9 +62,9 @@ class Reminders(OwnWrites):
         self.deliveries.stop()
         self.stock.forget(self)
 
-    async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> bool:
+    async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> None:
         await self.load().result()
-        return await super().set(reminder, starts=starts, timed=timed)
+        await super().set(reminder, starts=starts, timed=timed)
 
     def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
         if self._unread:

@@ -18,7 +18,7 @@ from quorate.registry.state.transactions.transaction_machine import Transaction
 
 from .agenda import Agenda
 from .delivery import Deliveries, ReminderRun, running_reminder
-from .reminder import AT_ONCE, BESIDE, OWED, Following, Reminder, loses_a_call, replacing
+from .reminder import AT_ONCE, BESIDE, OWED, Following, Reminder, loses_a_call, lost_call_error, replacing
 from .rows import TABLE, decode_row, encode_row, part_of, reminders_in
 from .times import Times
 
@@ -90,17 +90,17 @@ class StateReminders:
         journal = self._journal
         return await reminders_in(journal.parts if journal.writer() else journal.committed, journal.key)
 
-    def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> bool:
-        """See `replacing`. Returns whether that `loses_a_call`. Of two immediate calls, neither is lost."""
+    def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> None:
+        """See `replacing`. Raises `ValueError` if that `loses_a_call`. Of two immediate calls, neither is lost."""
         self._journal.require_writer("set_reminder")
         earlier = self._find(reminder.name)
         changed = replacing(reminder, self._find, self._journal.clock.wall(), starts=starts, timed=timed)
-        loses = loses_a_call(reminder, earlier, changed)
-        if loses and earlier is not None and earlier.is_immediate and reminder.is_immediate:
-            changed, loses = {f"{reminder.name}{BESIDE}{hash64(reminder.arguments):x}{OWED}": reminder}, False
+        if earlier is not None and loses_a_call(reminder, earlier, changed):
+            if not (earlier.is_immediate and reminder.is_immediate):
+                raise lost_call_error(reminder)
+            changed = {f"{reminder.name}{BESIDE}{hash64(reminder.arguments):x}{OWED}": reminder}
         for name, new in changed.items():
             self._put(name, new)
-        return loses
 
     def cancel(self, name: str) -> None:
         """A delivery that cancels itself stays owed, because its method may commit midway, and then fail."""

@@ -303,7 +303,7 @@ def test_what_meets_a_carry_neither_loses_a_reminder_nor_brings_one_back(step, e
             "kill": partial(kill, sim),
             "cancel": partial(call, Plain.cancel, "ring"),
             "delete": partial(sim.node("n1").entities(Plain).delete, "x"),
-            "set": partial(call, Plain.set, "ring", "new", after_s=5),
+            "set": partial(call, Plain.set, "ring", "new", after_s=5, name="ring"),
             "back": partial(call, Plain.look),
         }[event]()
         await sim.run_for(15)

@@ -84,7 +84,7 @@ def test_a_delivery_that_fails_is_undone_and_repeated_and_its_end_is_saved_with_
         (("cancel_commit_and_ring",), {"every_s": 1}, 1, ["owed"] * 2),
     ],
 )
-def test_a_reminder_goes_on_by_itself_across_idle_stops(call, when, failures, rang, caplog):
+def test_a_reminder_goes_on_by_itself_across_idle_stops(call, when, failures, rang):
     async def main():
         async with alone() as sim:
             seen.failures = failures
@@ -92,7 +92,7 @@ def test_a_reminder_goes_on_by_itself_across_idle_stops(call, when, failures, ra
             await sim.run_for(9.3)
 
     simulate(main)
-    assert seen.rang == rang and "other arguments" not in caplog.text
+    assert seen.rang == rang
 
 
 @pytest.mark.long
@@ -219,25 +219,27 @@ def test_only_a_time_of_day_follows_a_clock_that_is_set_while_its_entity_is_stop
 
 
 @pytest.mark.parametrize(
-    ("kind", "when", "delivered", "warns"),
+    ("kind", "when", "delivered", "refused"),
     [
-        (Bell, {"after_s": 0}, 10, False),
-        (Bell, {"after_s": 1}, 1, True),
-        (Bell, {"after_s": 1, "name": "latest"}, 1, False),
-        (PlainBell, {"after_s": 0}, 1, True),
-        (PlainBell, {"after_s": 1, "name": "latest"}, 1, False),
+        (Bell, {"after_s": 0}, "0123456789", 0),
+        (Bell, {"after_s": 1}, "0", 9),
+        (Bell, {"after_s": 1, "name": "ring"}, "9", 0),
+        (PlainBell, {"after_s": 1}, "0", 9),
+        (PlainBell, {"after_s": 1, "name": "ring"}, "9", 0),
     ],
 )
-def test_ten_reminders_of_one_method_lose_no_call_silently(kind, when, delivered, warns, caplog):
+@both
+def test_ten_reminders_of_one_method_lose_no_call_silently(kind, when, delivered, refused, entity):
     async def main():
         async with alone(kind) as sim:
-            ref = await find(sim, kind, entity=True)
-            await asyncio.gather(*(ref.call(kind.set, "ring", str(order), **when) for order in range(10)))
-            await sim.run_for(3)
+            ref = await find(sim, kind, entity=entity)
+            calls = [ref.call(kind.set, "ring", str(order), **when) for order in range(10)]
+            replies = await asyncio.gather(*calls, return_exceptions=True)
+            assert sum("pass name='ring'" in str(reply) for reply in replies) == refused
+            await sim.run_for(60)  # a singleton that has crashed so often waits before its next start
 
     simulate(main)
-    assert sorted(seen.rang) == list("0123456789")[-delivered:]
-    assert ("other arguments" in caplog.text) == warns
+    assert sorted(seen.rang) == list(delivered)
 
 
 def test_a_cancellation_drops_all_immediate_reminders_of_a_method():

@@ -32,7 +32,7 @@ class Rows(Durable):
         return self.state["rows"][key]
 
     async def plan(self, text: str) -> None:
-        await self.set_reminder(self.ring, text, after_s=60)
+        await self.set_reminder(self.ring, text, after_s=60, name="ring")
 
     def ring(self, text: str) -> None: ...
 

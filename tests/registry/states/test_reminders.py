@@ -66,7 +66,7 @@ def test_a_reminder_runs_once_at_its_time_after_a_death_and_a_move(entity: bool)
         async with cluster(Alarm) as sim:
             ref = await find(sim, Alarm, entity=entity)
             await ref.call(Alarm.set, "ring", "first", after_s=5)
-            await ref.call(Alarm.set, "ring", "second", after_s=30)
+            await ref.call(Alarm.set, "ring", "second", after_s=30, name="ring")
             due = sim.now + 30
             await kill_owner(sim)
             await move(sim)
