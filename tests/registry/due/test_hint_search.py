@@ -123,7 +123,7 @@ def test_restored_voters_go_on_with_what_is_newer_than_the_backup_of_the_store(t
             await trimmed(node)
             backup.write_bytes(await node._operations._take_backup())
             for key in ("known", "new"):
-                await node.entity(Bell, key).within(60).call(Bell.set, "ring", key, after_s=300)
+                await node.entity(Bell, key).within(60).call(Bell.set, "ring", key, after_s=300, name="ring")
             await trimmed(node)
         await _restore(backup, False, tmp_path / "new", name, old / "states.db")
         monkeypatch.setattr(type(node.runtime.clock), "wall", lambda _: time.time() + 300)
