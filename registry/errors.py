@@ -202,8 +202,9 @@ class PartlyDone(SingletonError, CallError):
 class Retry(RegistryError):
     """Your method raises this error after an expected failure, to have its reminder or its message of `Ref.after_save` repeated.
 
-    The uncommitted changes of the state are undone, and the method runs again after a growing delay. The object keeps running, and
-    no traceback is logged. To decide when to give up, look at `delivery_attempt()`. See `docs/rules-objects.md#how-a-method-ends`.
+    The uncommitted changes of the state are undone, and the method runs again after a growing delay. An object with `hand_over` restarts
+    for that, if the state has changed. No traceback is logged.
+    To decide when to give up, look at `delivery_attempt()`. See `docs/rules-objects.md#how-a-method-ends`.
 
     In a call or a cast, `Retry` is an exception like any other.
     """

@@ -11,6 +11,7 @@ from quorate.jepsen_like import simulate
 from .stage import CLIENT, FIRST, KINDS, SECOND, THIRD, on_stage, staged, subject_of
 
 BUDGET = {"singleton": 20, "partitioned": 24, "entity": 24}  # function calls
+COPY_BUDGET = 15  # more, in a class with `hand_over`
 
 
 class Log(quorate.Singleton):
@@ -76,9 +77,9 @@ class Relay(quorate.GenServer):
         return value
 
 
-def run(via, story):
+def run(via, story, **attributes):
     async def main():
-        async with staged([subject_of(kind, Log) for kind in KINDS]) as stage:
+        async with staged([subject_of(kind, Log, **attributes) for kind in KINDS]) as stage:
 
             async def one_story(one):
                 ref = await stage.ref(one, via)
@@ -242,7 +243,8 @@ def test_the_messages_that_wait_for_an_owner_are_limited_in_bytes(via):
     run(via, story)
 
 
-def test_a_local_call_stays_within_its_budget_of_function_calls():
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_a_local_call_stays_within_its_budget_of_function_calls(has_copy):
     async def story(stage, one, ref):
         calls = []
         sys.setprofile(lambda frame, event, _: event == "call" and calls.append(frame.f_code))
@@ -255,6 +257,6 @@ def test_a_local_call_stays_within_its_budget_of_function_calls():
             for code in calls
             if "simulation" not in code.co_filename and code.co_name != "tick"
         ]
-        assert len(own) <= BUDGET[one.kind], " ".join(own)
+        assert len(own) <= BUDGET[one.kind] + COPY_BUDGET * has_copy, " ".join(own)
 
-    run(FIRST, story)
+    run(FIRST, story, hand_over=Log.hand_over if has_copy else quorate.Singleton.hand_over)

@@ -414,6 +414,16 @@ class Works(Merges):
             self.counts.update(parked.state)
             self.counts.subtract(parked.base or {})
 
+    async def save_and_lock(self):
+        await self.checkpoint(self.hand_over())
+        async with self.lock:
+            return self.add()
+
+
+@on_stage(Works)
+async def test_a_checkpoint_of_the_memory_does_not_make_its_message_halfway(stage):
+    assert await stage.each(lambda one: stage.call(one, "save_and_lock", within=2)) == [1, 1, 1]
+
 
 @on_stage(Merges)
 async def test_a_waiting_message_that_has_changed_nothing_holds_nothing_up(stage):
@@ -460,6 +470,24 @@ async def test_a_retry_undoes_its_attempt(stage):
     assert await stage.ask("read") == stage.all_are({"n": 1})
 
 
+class KeepsRetrying(Saves):
+    async def remind_often(self):
+        for number in range(10):
+            await self.set_reminder(self.ring, after_s=1, name=str(number))
+
+    def ring(self):
+        self.add()
+        raise quorate.Retry
+
+
+@on_stage(KeepsRetrying)
+async def test_retries_do_not_hold_up_calls(stage):
+    await stage.tell("remind_often")
+    for _ in range(15):
+        await stage.sim.run_for(1)
+        assert await stage.each(lambda one: stage.call(one, "read", within=1)) == [{}, {}, {}]
+
+
 class Drains(Saves):
     def hand_over(self):
         state, self.counts = dict(self.counts), Counter()
@@ -476,13 +504,14 @@ async def test_a_hand_over_that_changes_the_state_is_named(stage, caplog):
 
 
 class Saver(Saves):
-    def save_and_assign_late(self):
-        async def work():
-            await self.checkpoint({"given": 1})
-            await asyncio.sleep(60)
-            self.counts["given"] = 1
+    def vote(self):
+        if (votes := self.add()) == 1:
+            self.task = asyncio.create_task(self.save_in(0.5, self.hand_over()))
+        return votes
 
-        self.task = asyncio.create_task(work())
+    async def save_in(self, after_s, state):
+        await asyncio.sleep(after_s)
+        await self.checkpoint(state)
 
     def save_on_and_on(self):
         async def work():
@@ -494,12 +523,12 @@ class Saver(Saves):
 
 
 @on_stage(Saver)
-async def test_an_unchanged_memory_does_not_replace_a_checkpoint(stage):
-    await stage.tell("save_and_assign_late")
-    await stage.sim.run_for(2 * SAVE_S)
-    await stage.tell("read")
+async def test_a_checkpoint_of_an_earlier_state_loses_no_later_change(stage):
+    await stage.tell("vote")
+    await stage.tell("vote")
+    await stage.sim.run_for(2)
     await kill(stage)
-    assert await stage.ask("read") == stage.all_are({"given": 1})
+    assert await stage.ask("read") == stage.all_are({"n": 2})
 
 
 @on_stage(Saver)
@@ -526,6 +555,101 @@ async def test_a_checkpoint_without_an_argument_saves_the_result_of_hand_over(st
     await stage.tell("add_and_save")
     await kill(stage)
     assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+class Tasks(Saves):
+    """Its tasks make checkpoints."""
+
+    def later(self, work, after_s):
+        async def run():
+            await asyncio.sleep(after_s)
+            await getattr(self, work)()
+
+        self.task = asyncio.create_task(run())
+
+    async def start_and_fail(self):
+        self.later("add_and_save", 0.5)
+        await self.fail("bug", 2)
+
+    async def save_in_tasks_and_fail(self):
+        self.add()
+        await asyncio.gather(asyncio.shield(self.checkpoint()))
+        await self.fail("bug")
+
+    async def save_memory(self):
+        self.shown |= self.counts
+        await self.checkpoint(self.shown)
+
+    async def fail_in_memory(self):
+        self.shown["half"] = 1
+        await self.fail("bug", 2)
+
+    async def take_and_fail(self):
+        self.counts["n"] -= 1
+        await self.only_fail(2)
+
+
+@on_stage(Tasks)
+async def test_a_checkpoint_stores_the_state_as_it_was_at_the_call(stage):
+    await stage.tell("later", "save_memory", 0.1)
+    with stage.slow_writes(0.2):
+        added = begin(stage, "add")
+        await stage.sim.run_for(0.15)
+        await stage.ask("fail_in_memory")
+    await added
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Tasks)
+async def test_a_task_cannot_save_half_of_the_message_that_has_started_it(stage):
+    await stage.ask("start_and_fail")
+    assert await stage.ask("read") == stage.all_are({})
+
+
+@on_stage(Tasks)
+async def test_a_message_may_make_its_checkpoint_in_a_task_that_it_awaits(stage):
+    await stage.ask("save_in_tasks_and_fail")
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Tasks)
+async def test_a_reentrant_call_that_cancels_out_half_of_a_message_is_not_acknowledged(stage):
+    await stage.tell("add")
+    added = begin(stage, "add_in", 1)
+    await stage.sim.run_for(0.2)
+    await stage.ask("take_and_fail")
+    assert not any(isinstance(reply, int) for reply in (await added).values())
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+class Consumes(Saves):
+    """It makes checkpoints in a row, and its `reconcile` waits first."""
+
+    def consume(self):
+        async def work():
+            while True:
+                self.add("offset")
+                await self.checkpoint(self.hand_over())
+
+        self.task = asyncio.create_task(work())
+
+    async def reconcile(self, parked):
+        self.notes.append("merge")
+        await asyncio.sleep(0.5)
+        self.counts["parked"] += parked.state["parked"]
+
+
+@on_stage(Consumes)
+async def test_a_merge_that_waits_first_ends_beside_checkpoints_in_a_row(stage):
+    await stage.tell("add", "parked")
+    await cut_off(stage)
+    await stage.tell("add")
+    await stage.pin(SECOND)
+    with stage.slow_writes(0.1):
+        await stage.tell("consume")
+        await heal(stage)
+        assert {state["parked"] for state in (await stage.ask("read")).values()} == {1}
+    assert all(notes(stage, one.key) == ["merge"] for one in stage.subjects)
 
 
 # Merges
@@ -564,6 +688,18 @@ async def test_a_checkpoint_in_reconcile_ends_the_merge(stage):
         raise OSError
 
     await park_and_go_on(stage, save_and_fail)
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are(MERGED)
+
+
+@on_stage(Merges)
+async def test_a_task_that_reconcile_has_started_does_not_end_the_merge(stage):
+    async def start_and_fail(server):
+        server.add("half")
+        server.task = asyncio.create_task(server.add_and_save())
+        await server.only_fail(1)
+
+    await park_and_go_on(stage, start_and_fail)
     await heal(stage)
     assert await stage.ask("read") == stage.all_are(MERGED)
 
@@ -738,6 +874,21 @@ def test_in_a_grace_the_unsaved_changes_are_on_the_disk_and_count_once(resumes):
                 sim.restart(name)
             await sim.run_for(60)
             assert await ask("read") == [{"n": 1 + resumes}] * len(subjects)
+
+    simulate(main)
+
+
+def test_in_a_grace_the_disk_has_the_last_changes_of_a_task():
+    async def main():
+        async with in_a_grace(subjects := subjects_of(Merges), "count_on") as (sim, ask):
+            counted = [{"n": sim.notes[one.key][-1]} for one in subjects]
+            for name in sim.names:
+                sim.crash(name)
+            sim.heal()
+            for name in sim.names:
+                sim.restart(name)
+            await sim.run_for(60)
+            assert await ask("read") == counted
 
     simulate(main)
 

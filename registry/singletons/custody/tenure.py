@@ -364,7 +364,7 @@ class Tenure:
             return
         outlook = partial(histories.outlook, name)
         given_up = self.custody.expire(self.history(), outlook, histories.worth_keeping(name))
-        for one in given_up if self._parks else ():
+        for one in given_up if self._parks and not self.shard.description.saves_first else ():
             if outlook(one) is Outlook.OVERDUE:
                 reachable("custody: a missing state has expired")
                 text = (
@@ -467,7 +467,8 @@ class Tenure:
             self.drop_interim(parked.fence)
             return False
         keeper.parking.add(replace(parked, since=keeper.site.clock.wall()))
-        self._report_parked(parked)
+        if not parked.is_spare:
+            self._report_parked(parked)
         keeper.site.transport.submit(keeper.changed, parked.name)
         await keeper.parking.written()
         return True

@@ -149,9 +149,8 @@ class StatesByKey:
         """Whether the memory of an object has a merge of which the store may not know. Later changes may have cancelled it out."""
         return self._merges is not None and bool(self._merges.ledger.runs_in(key))
 
-    async def save(self, activation: Activation, state: object) -> None:
-        data = None if state is None else self._shard.site.encode_state(state, "checkpoint")
-        await self._save(activation.key, data)
+    async def save(self, activation: Activation, data: bytes) -> None:
+        await self._save(activation.key, self._stored_form(data))
 
     async def _save(self, key: bytes, data: bytes | None) -> None:
         """Save the memory of an object. That supersedes what it has handed over before."""

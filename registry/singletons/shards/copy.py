@@ -84,6 +84,7 @@ class Copy:
         "_has_changed",
         "_is_current",
         "_is_dirty",
+        "_is_halfway",
         "_is_harmless",
         "_is_planned",
         "_is_unsavable",
@@ -91,7 +92,6 @@ class Copy:
         "_is_wanted",
         "_lease",
         "_lock",
-        "_memory",
         "_one",
         "_replies_wait",
         "_tasks",
@@ -115,13 +115,11 @@ class Copy:
         self._every_s: float | None = server.copy_every_s
         self._replies_wait = not description_of(server).reconciles
         self.data = self._read()
-        self._memory: bytes | None = (
-            self.data
-        )  # as it was last read. Only a change of it replaces a checkpoint
         self._has_changed = False  # since the start
         self._before_step: bytes | None = None  # the memory; None if the message in progress is not harmless
         self._tasks = 0  # before that step
         self._is_harmless = False  # the message that waits now
+        self._is_halfway = False  # it is known to have changed the state
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
         self.is_merging = False
@@ -176,7 +174,8 @@ class Copy:
             return
         if not (self.has_work or self._checkpoints or (self.is_reconciling and self._works())):
             return
-        if self._count_tasks() <= self._tasks and self._peek() == before:
+        self._is_halfway = self._peek() != before
+        if not self._is_halfway and self._count_tasks() <= self._tasks:
             self._is_harmless = True
             if self._uncopied:
                 self.renew(False)
@@ -241,15 +240,10 @@ class Copy:
 
     def _is_unchanged(self) -> bool:
         """Whether the copy is current, although none may be taken."""
-        if (
-            self._checkpoints
-            or self.is_merging
-            or self._uncopied
-            or self._is_unsent
-            or self._every_s is not None
-        ):
+        if self._checkpoints or self.is_merging or self._uncopied or self._is_unsent:
             return False
-        return self._memory is not None and self._peek() == self._memory
+        # Other work may cancel out the change of a message that is halfway.
+        return not self._is_halfway and self._every_s is None and self._peek() == self.data
 
     def _follow(self, memory: bytes | None) -> None:
         self._before_step, self._tasks = memory, self._count_tasks()
@@ -281,18 +275,16 @@ class Copy:
 
     def _take(self) -> None:
         """Raises what `hand_over` raises, `EncodeError` and `TooLarge`."""
-        memory = self._read_checked()
-        if memory != self._memory:
-            self._memory = memory
-            if memory != self.data:
-                self._replace(memory)
+        data = self._read_checked()
+        if data != self.data:
+            self._replace(data)
             if not self._has_changed:
                 self._has_changed = True
                 self._advise_if_impure()
         self._taken()
 
     def _advise_if_impure(self) -> None:
-        if self._peek() != self._memory:
+        if self._peek() != self.data:
             self._one.log.warning(
                 "hand_over of %s has returned two different states in a row. It is called after each message, so it must change "
                 "nothing, and read no clock. Release resources in terminate [advice]",
@@ -322,7 +314,8 @@ class Copy:
             self.is_stale = False
             if not self._is_dirty:
                 self._note_progress()
-        self._follow(self._memory)
+        self._is_halfway = False
+        self._follow(self.data)
         works = self._tasks > 0 or self._control.cell.reentrant_calls() > 0
         if self._every_s is not None:
             if works:
@@ -420,7 +413,7 @@ class Copy:
         """Whether the message in progress may have changed the state since the last copy."""
         if self.is_over or self._is_harmless or self._every_s is not None:
             return False
-        return self._peek() != (self._before_step or self._memory or self.data)
+        return self._peek() != (self._before_step or self.data)
 
     # Saves
 
@@ -475,19 +468,17 @@ class Copy:
         cell = self._control.cell
         is_whole = cell.has_whole_state()
         is_own = is_whole and cell.last_message() is not None and not self.is_merging
-        if not self._may_copy(is_whole=is_whole) and await self._is_saved_later(data):
+        if (self.is_merging or not self._may_copy(is_whole=is_whole)) and await self._is_saved_later(data):
             return
         if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
-        memory = self._peek() if self._may_copy(is_whole=is_whole) and not is_own else None
         if is_own:
-            self._before_step = None
+            self._follow(data if self.has_work else None)
         self._checkpoints += 1
         try:
             async with self._writing():
                 self._require_unspoilt()
                 await self._write_given(data, write)
-                self._memory = memory
         finally:
             self._checkpoints -= 1
             self._lease.site.kernel.loop.call_soon(self._renew_between_messages, context=Context())
@@ -510,7 +501,7 @@ class Copy:
 
     async def _write_given(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
         """While the write may have happened, the next owner may begin with it. So it is the copy meanwhile."""
-        before, self._memory = self.data, None
+        before = self.data
         self._replace(data)
         try:
             await write()
@@ -641,7 +632,7 @@ class Copy:
                 self._one.hold_merge(fence)
                 await self._persist(partial(self._one.secure, data, has_merged=True))
                 self.data = data
-        self._memory, self.last_merge, self.is_merging = None, fence, False
+        self.last_merge, self.is_merging = fence, False
 
     async def _persist(self, write: Callable[[], Awaitable[None]]) -> None:
         if not await self._lease.persist(write):
@@ -651,7 +642,7 @@ class Copy:
 
     def catch_up(self) -> None:
         """The lease has ended, so a copy that is taken only now and then is needed."""
-        if self.is_stale:
+        if self.is_stale or self.has_work:
             self._is_wanted = True
             self._renew_between_messages()
 

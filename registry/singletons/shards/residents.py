@@ -228,7 +228,8 @@ class Residents(Keys):
         ran_s = now - self._began_at.pop(key, now)
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         acts = not shard.over and shard.lease.valid()
-        if acts and activation.stage is not Stage.STOPPED and spec is not None and not spec.removed:
+        has_failed = activation.stage is not Stage.STOPPED and not activation.is_undone
+        if acts and has_failed and spec is not None and not spec.removed:
             reachable("partitions: a singleton has crashed or failed to start")
             failing = self._failing.setdefault(key, Failing(spec.revision))
             failing.exits += 1

@@ -130,7 +130,7 @@ class RedisStates(CheckedStore):
     async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
         parts: dict[bytes, bytes] = {}
         texts: set[bytes] = set()
-        cursor = b"0"
+        cursor, count = b"0", 0
         while not texts or cursor != b"0":
             if (
                 page := await self._call(_Call(self._read, _keys(owner, key), [cursor]), self._reads)
