@@ -213,7 +213,7 @@ def test_validated_assignments_and_cached_properties_work():
         (dict[str, str], {"a": "\ud800"}, "['a']", "surrogates"),
         (deque[int], deque(maxlen=2), "", "maxlen"),
         (re.Pattern, re.compile("a", re.IGNORECASE), "", "would be loaded as"),
-        (Annotated[int, AfterValidator(lambda n: n * 100)], 1, "", "loaded as 100"),
+        (Annotated[int, AfterValidator(lambda n: n * 100)], 1, "", "would be loaded as another value"),
         (Annotated[int, AfterValidator(lambda n: 1 // n)], 0, "", "ZeroDivisionError"),
     ],
 )
