@@ -10,6 +10,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.singletons.shards.activation import Activation
 
 from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage, staged, subjects_of
 
@@ -584,6 +585,24 @@ class Tasks(Saves):
         self.shown["half"] = 1
         await self.fail("bug", 2)
 
+    async def save_meanwhile(self, is_given):
+        self.add()
+        saving = asyncio.create_task(self.checkpoint(self.hand_over()) if is_given else self.checkpoint())
+        await asyncio.sleep(0.5)
+        await saving
+        await self.fail("bug")
+
+    async def save_shielded(self):
+        await asyncio.shield(self.checkpoint({"n": 1}))
+        self.add()
+
+    async def save_half(self):
+        self.add("half")
+        try:
+            await self.checkpoint(self.hand_over())
+        finally:
+            await asyncio.sleep(0.5)
+
     async def take_and_fail(self):
         self.counts["n"] -= 1
         await self.only_fail(2)
@@ -610,6 +629,35 @@ async def test_a_task_cannot_save_half_of_the_message_that_has_started_it(stage)
 async def test_a_message_may_make_its_checkpoint_in_a_task_that_it_awaits(stage):
     await stage.ask("save_in_tasks_and_fail")
     assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@pytest.mark.parametrize("is_given", [False, True])
+@on_stage(Tasks)
+async def test_a_message_may_await_its_checkpoint_later(stage, is_given):
+    failed = begin(stage, "save_meanwhile", is_given)
+    await stage.sim.run_for(2)
+    assert failed.done()
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Tasks)
+async def test_a_shielded_checkpoint_stays_until_its_state_is_assigned(stage):
+    await stage.tell("later", "save_shielded", 0.1)
+    await stage.sim.run_for(0.6)
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Tasks)
+async def test_a_refused_checkpoint_leaves_its_message_halfway(stage, monkeypatch):
+    async def refuse(*_):
+        await asyncio.sleep(0.1)
+        raise quorate.NoQuorum("nothing was stored")
+
+    monkeypatch.setattr(Activation, "_write_checkpoint", refuse)
+    await stage.tell("later", "read", 600)
+    await stage.ask("save_half")
+    assert await stage.ask("read") == stage.all_are({})
 
 
 @on_stage(Tasks)
@@ -688,6 +736,22 @@ async def test_a_checkpoint_in_reconcile_ends_the_merge(stage):
         raise OSError
 
     await park_and_go_on(stage, save_and_fail)
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are(MERGED)
+
+
+@pytest.mark.parametrize("is_given", [False, True])
+@on_stage(Merges)
+async def test_reconcile_may_await_its_checkpoint_later(stage, is_given):
+    async def save_meanwhile(server):
+        server.notes.append(save_meanwhile)
+        saving = asyncio.create_task(
+            server.checkpoint(server.hand_over()) if is_given else server.checkpoint()
+        )
+        await asyncio.sleep(0.5)
+        await saving
+
+    await park_and_go_on(stage, save_meanwhile)
     await heal(stage)
     assert await stage.ask("read") == stage.all_are(MERGED)
 

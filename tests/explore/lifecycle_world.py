@@ -166,6 +166,7 @@ class Process:
             state=EXITING if self.stopping else ALIVE,
             reentrant_calls=int,
             has_whole_state=lambda: not self.busy,
+            has_only_started_running_code=lambda: False,
             mailbox=None,
         )
 

@@ -33,6 +33,7 @@ from quorate.core import (
     RemoteError,
     SubjectLogger,
     TooLarge,
+    sleep,
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.crash_report import crash
@@ -47,6 +48,10 @@ from .lease import Lease
 from .saves import SAVE_S
 
 PATIENCE_S = 10.0  # for which work waits for the end of a message, which may be waiting for that work
+LOOK_S = 0.005  # between two looks of a task whether its message awaits it; asyncio has no event for that
+CALLER_TURNS = (
+    8  # of the loop, until the caller of a checkpoint has gone on, also through `shield` and `gather`
+)
 UNDONE = "undone"  # the exit reason after `Retry`
 
 
@@ -449,6 +454,24 @@ class Copy:
         self._is_current = True
         await self._wait(needs_save=True)
 
+    def has_halfway_starter(self) -> bool:
+        """Whether the running code is a task of a message that is halfway, and does not await it."""
+        return self._control.cell.has_only_started_running_code() and not self._is_unchanged()
+
+    async def wait_for_starter(self) -> bool:
+        """Wait until that message awaits the running code, or ends. Returns False after `PATIENCE_S`."""
+        site = self._lease.site
+        with suppress(TimeoutError):
+            async with site.lease_time().timeout(PATIENCE_S):
+                while self._control.cell.has_only_started_running_code():
+                    await sleep(site.clock, LOOK_S)
+                return True
+        self._advise_on_wait()
+        return False
+
+    def is_memory(self, data: bytes) -> bool:
+        return data == self._peek()
+
     def _advise_on_wait(self) -> None:
         request = self._control.cell.current_request()
         self._lease.site.kernel.limited_log.warning(
@@ -479,16 +502,20 @@ class Copy:
             async with self._writing():
                 self._require_unspoilt()
                 await self._write_given(data, write)
+        except BaseException:
+            if is_own:  # the copy may lack its changes
+                self._before_step, self._is_harmless = None, False
+            raise
         finally:
             self._checkpoints -= 1
-            self._lease.site.kernel.loop.call_soon(self._renew_between_messages, context=Context())
+            self._renew_after(CALLER_TURNS)
 
     async def _is_saved_later(self, data: bytes) -> bool:
         """A checkpoint meets half of a message or of a merge. If it is just the memory, a later copy stands for it.
 
         Returns False if it has to be written as it is. Raises `ClaimLost` if it would undo a merge.
         """
-        is_memory, meets_merge = data == self._peek(), self.is_merging
+        is_memory, meets_merge = self.is_memory(data), self.is_merging
         if not (is_memory or meets_merge):
             return False
         reachable("shards: a checkpoint waits for a message or a merge")
@@ -511,6 +538,12 @@ class Copy:
             raise
         self._is_dirty = self.is_stale = False
         self._note_progress()
+
+    def _renew_after(self, turns: int) -> None:
+        if turns:
+            self._lease.site.kernel.loop.call_soon(partial(self._renew_after, turns - 1), context=Context())
+        else:
+            self._renew_between_messages()
 
     def _renew_between_messages(self) -> None:
         if not self.is_over:
