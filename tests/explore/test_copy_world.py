@@ -32,7 +32,7 @@ EDITS = {
         (SELDOM, "neither a save nor a mark"),
     ),
     "a copy beside a message that has changed the state": (
-        ("self._tasks and self._peek() == before", "self._tasks"),
+        ("self._is_halfway = self._peek() != before", "pass"),
         (SAVES, "half of a change"),
     ),
     "a seldom copy that leaves an answer waiting": (
