@@ -11,7 +11,7 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from redis import Redis
+lazy from redis import Redis
 
 REQUIRED = ("initdb", "postgres", "pgbouncer", "redis-server", "etcd", "openssl", "chromium")
 POSTGRES_USER = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root
