@@ -236,8 +236,7 @@ class Run(Activation):
         if self.copy is not None:
             self.copy.__class__ = Unsaved
 
-    def _taking(self, steps: Any, *how: object) -> "asyncio.Future[Any]":
-        steps.close()
+    def _taking(self, *how: object) -> "asyncio.Future[Any]":
         self.control.taking = True
         raise Waits
 
