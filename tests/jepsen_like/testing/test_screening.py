@@ -38,7 +38,8 @@ async def test_warns(sim):
 @quorate.sim_test(**small, exports=[Score])
 async def test_loses(sim):
     if sim.seed > 3:
-        await sim.node("n1").entity(Score, "ada").call(Score.leave)
+        await sim.node("n1").entity(Score, "ada").call(Score.score)
+        sim.node("n1").entity(Score, "ada").cast(Score.leave)
         await sim.run_for(1)
 
 @quorate.sim_test(**small)
@@ -70,7 +71,7 @@ def test_verdicts_coverage_warnings_and_reports_are_those_of_one_process(tmp_pat
         "seed 6: invalid",
         "in seed 3",
         "test_loses (seed 4)",
-        "take_over",
+        "reconcile never ran",
     ):
         assert words in output
     assert pytest_in(forked, "--quorate-jobs=2") == (code, output)
