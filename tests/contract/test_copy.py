@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 
@@ -11,6 +12,7 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.singletons.shards.activation import Activation
+from quorate.registry.singletons.shards.lease import Lease
 
 from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage, staged, subjects_of
 
@@ -801,6 +803,7 @@ def test_a_second_cut_between_a_merge_and_its_save_loses_nothing(kind):
 
             await park_and_go_on(stage, cut_again)
             await stage.pin(SECOND)
+            await stage.sim.run_for(2 * SAVE_S)  # after a save, the parked state is no common base
             await stage.tell("add", "unsaved")
             await stage.start(THIRD)
             stage.sim.heal()
@@ -899,7 +902,7 @@ async def test_a_failure_goes_back_to_a_seldom_copy_and_says_so(stage, caplog):
 
 
 @contextlib.asynccontextmanager
-async def in_a_grace(subjects, *first_calls):
+async def in_a_grace(subjects, *first_calls, then=lambda: asyncio.sleep(0)):
     """Three voters, each of which is cut off for 20 s after the first calls. Yields the simulation, and a function that calls all."""
     async with Simulation(seed=1, nodes=3, start=False, grace_s=120) as sim:
         for name in sim.names:
@@ -918,10 +921,20 @@ async def in_a_grace(subjects, *first_calls):
 
         for method in first_calls:
             await ask(method)
+        await then()
         for name in sim.names:
             sim.isolate(name)
         await sim.run_for(20)
         yield sim, ask
+
+
+async def crash_and_restart_all(sim):
+    for name in sim.names:
+        sim.crash(name)
+    sim.heal()
+    for name in sim.names:
+        sim.restart(name)
+    await sim.run_for(60)
 
 
 @pytest.mark.parametrize("resumes", [False, True], ids=["killed in it", "killed after it"])
@@ -931,12 +944,7 @@ def test_in_a_grace_the_unsaved_changes_are_on_the_disk_and_count_once(resumes):
             if resumes:
                 sim.heal()
                 await ask("add_and_save")
-            for name in sim.names:
-                sim.crash(name)
-            sim.heal()
-            for name in sim.names:
-                sim.restart(name)
-            await sim.run_for(60)
+            await crash_and_restart_all(sim)
             assert await ask("read") == [{"n": 1 + resumes}] * len(subjects)
 
     simulate(main)
@@ -946,13 +954,33 @@ def test_in_a_grace_the_disk_has_the_last_changes_of_a_task():
     async def main():
         async with in_a_grace(subjects := subjects_of(Merges), "count_on") as (sim, ask):
             counted = [{"n": sim.notes[one.key][-1]} for one in subjects]
-            for name in sim.names:
-                sim.crash(name)
-            sim.heal()
-            for name in sim.names:
-                sim.restart(name)
-            await sim.run_for(60)
+            await crash_and_restart_all(sim)
             assert await ask("read") == counted
+
+    simulate(main)
+
+
+class Rests(Merges):
+    idle_after_s = 0.5
+
+
+def test_in_a_grace_a_state_whose_last_save_is_in_doubt_counts_once():
+    async def lose_the_reply_to_a_save():
+        txn, stored = Lease.txn, asyncio.Event()
+
+        async def unanswered(*args):
+            await txn(*args)
+            stored.set()
+            await asyncio.Event().wait()
+
+        with patch.object(Lease, "txn", unanswered):
+            await stored.wait()
+
+    async def main():
+        entities = [one for one in subjects_of(Rests) if one.kind == "entity"]
+        async with in_a_grace(entities, "add", then=lose_the_reply_to_a_save) as (sim, ask):
+            await crash_and_restart_all(sim)
+            assert await ask("read") == [{"n": 1}]
 
     simulate(main)
 

@@ -289,13 +289,12 @@ class StatesByKey:
         left = Left(data, record.revision, self._lease.fence, is_saved or is_spare)
         if self._merges is None:
             return left
-        doubt = None if record.doubt is None else (record.doubt.value or b"")[FENCE_BYTES:]
         node, holds = (
             self._lease.site.node.name,
             [list(one) for one in self._merges.ledger.held.get(activation.key, ())],
         )
         return left._replace(
-            run=activation.fence, node=node, base=state_in(record.last), doubt=doubt, holds=holds
+            run=activation.fence, node=node, base=state_in(record.last), doubt=_doubt_in(record), holds=holds
         )
 
     async def _settle(self, key: bytes) -> None:
@@ -330,6 +329,8 @@ class StatesByKey:
         for key, one in self._shard.active.items():
             if (data := one.unsaved()) is not None:
                 left[key] = self._leave(one, self._stored_form(data))
+            elif key in left and left[key].run:  # its last save may have begun since
+                left[key] = left[key]._replace(doubt=_doubt_in(one.record))
         return self._cargo_of(left).encoded() if left else None
 
     def _cargo_of(self, left: dict[bytes, Left]) -> Handed:
@@ -464,6 +465,10 @@ class StatesByKey:
 
 def entries_in(cargo: Any) -> dict[bytes, Left]:
     return {key: Left(*fields[: len(Left._fields)]) for key, fields in (unmarked(cargo) or {}).items()}  # type: ignore[attr-defined]
+
+
+def _doubt_in(record: GuardedRecord) -> bytes | None:
+    return None if record.doubt is None else (record.doubt.value or b"")[FENCE_BYTES:]
 
 
 def _require_small(key: bytes, state: bytes | None, limit_bytes: int = CHECKPOINT_BYTES) -> None:
