@@ -18,6 +18,7 @@ OUTAGES = ("database-away", "database-silent")
 AT_WORK = Moment(0.1, OWNER)  # during a deploy, one node may own nearly all objects
 ROUND = 6.65  # in session lifetimes, as all times here
 LONGEST = 10.0  # with the preset "lan", the next owner then stops waiting for the node
+LATEST = 4.5  # for which the third cut waits in a run that is long enough, so that it also meets the merges after the second
 WHOLE_CHANCE = 0.8  # that a node loses both the database and its links
 OUTAGE_CHANCE = 0.4
 KILL, DRAIN = "kill-one", "restart-drain"
@@ -59,6 +60,9 @@ def long_cuts(
             ]
         moment = Moment(seconds(2.0, 2.1), mark, delay_s=rng.choice((0.0, 0.0, 0.002, 0.01)))
         aimed = Fault(seconds(start + 2.0, start + 2.1), cuts[0], seconds(2.1, 2.4), (first,), moment=moment)
+        patient = replace(aimed, moment=replace(moment, within_s=LATEST * lifetime_s))
+        if patient.until_s < time_s:
+            aimed = patient
         longer = replace(aimed, for_s=LONGEST * lifetime_s)
         if longer.until_s < time_s and rng.chance(0.5):
             aimed = longer

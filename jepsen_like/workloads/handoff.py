@@ -18,11 +18,12 @@ import asyncio
 import itertools
 from collections import Counter, deque
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any, ClassVar, get_args
 
-from quorate.core import CallError, Pid, Process, Ref
+from quorate.core import CallError, Pid, Process, QuorateError, Ref
 from quorate.jepsen_like.checkers.merges import check_merges
 from quorate.jepsen_like.checkers.restarts import check_restarts
 from quorate.jepsen_like.history import History
@@ -390,6 +391,7 @@ class HandoffWorkload(SingletonsWorkload):
 
     async def settle(self, context: RunContext) -> None:
         """A failed merge is tried again after a delay, so this reads the tallies until nothing is parked or missing."""
+        await self._move_once(context)
         await super().settle(context)
         keys = sorted({str(op.key) for op in context.history if op.f in ("add", "create", "tally")})
         if not keys:
@@ -402,6 +404,20 @@ class HandoffWorkload(SingletonsWorkload):
             await context.on(next(iter(parked)), self._read_tallies, keys)
             if not any(parked.values()) and _check_tallies(context.history).outcome != "invalid":
                 return
+            await context.sleep(LOOK_S)
+
+    async def _move_once(self, context: RunContext) -> None:
+        """If the faults have let no large state move, one does now. Otherwise there would be no arrival to check."""
+        used = [str(op.key) for op in context.history if op.f == "act" and op.key in KEYS]
+        for node in context.nodes if used else ():
+            if _check_arrivals(context.history).outcome == "unknown":
+                await context.on(node, self._fetch, used[0])
+
+    async def _fetch(self, context: RunContext, node: str, key: str) -> None:
+        here = context.node(node)
+        with suppress(QuorateError):
+            await self._ids(here, key)
+            await here.singletons.move(self.owned_as(here, key), here.name)
             await context.sleep(LOOK_S)
 
     async def _end_deploy(self, context: RunContext) -> None:

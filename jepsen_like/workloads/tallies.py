@@ -149,7 +149,8 @@ class Tally(Drawn):
             offers = await context.ask(self.around.count_offer, str(self.name), parked.fence)
             choices = Stream(context.seed, f"merge {self.name} {parked.fence}")
             fails = offers <= choices.choice(FAILURES)
-            if self._has_added and not fails:  # a cut now puts two states at risk
+            has_saved = self._quorate_runtime.saved_at() is not None  # so the parked state is no common base
+            if self._has_added and has_saved and not fails:  # a cut now puts two states at risk
                 reachable(MERGING)
             reachable(OFFERED)
             await self._wait(self.shape.reconcile.wait_s)

@@ -278,6 +278,7 @@ _ALL = (
         "handoff",
         faults="partition-one,database-cut",
         nodes=5,
+        time_s=30.0,
         store="sql",
     ),
     _by_default(
