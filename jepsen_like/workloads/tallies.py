@@ -73,6 +73,7 @@ class Tally(Drawn):
         self._ids: list[int] = []
         self._merges: list[int] = []
         self._has_added = False
+        self.saved_at: Callable[[], float | None] = lambda: None  # `TallyObserver` sets it
         self._unsaved: int | None = (
             None  # the change of the ordinary message in progress, until it begins to save
         )
@@ -149,7 +150,7 @@ class Tally(Drawn):
             offers = await context.ask(self.around.count_offer, str(self.name), parked.fence)
             choices = Stream(context.seed, f"merge {self.name} {parked.fence}")
             fails = offers <= choices.choice(FAILURES)
-            has_saved = self._quorate_runtime.saved_at() is not None  # so the parked state is no common base
+            has_saved = self.saved_at() is not None  # so the parked state is no common base
             if self._has_added and has_saved and not fails:  # a cut now puts two states at risk
                 reachable(MERGING)
             reachable(OFFERED)
@@ -322,7 +323,12 @@ class Tally(Drawn):
 
 
 class TallyObserver(ShardObserver):
-    """Tells the tallies of a node that they have stopped."""
+    """Tells the tallies of a node when they have saved, and that they have stopped."""
+
+    def starts(self, one: Activation, state: object) -> None:
+        super().starts(one, state)
+        if isinstance(one.server, Tally) and one.runtime is not None:
+            one.server.saved_at = one.runtime.saved_at
 
     def stops(self, one: Activation, reason: object) -> None:
         super().stops(one, reason)
