@@ -75,7 +75,7 @@ def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pyte
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("kind", "objects"), [(Brief, 22), (BriefDurable, 45)])
+@pytest.mark.parametrize(("kind", "objects"), [(Brief, 21), (BriefDurable, 44)])
 def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collector(
     monkeypatch: pytest.MonkeyPatch, kind: type[Any], objects: int
 ) -> None:
@@ -87,9 +87,11 @@ def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collect
         loop.suspended()  # the simulated loop forgets the tasks that are done
         gc.collect()
         # The budgets leave out dicts of plain values, which Python tracks although they are in no cycle.
+        # They also leave out the nodes of each context's tree, whose number depends on the addresses of its variables.
         return sum(
             type(one) is not dict or any(map(gc.is_tracked, gc.get_referents(one)))
             for one in gc.get_objects()
+            if not type(one).__name__.startswith("hamt_")
         )
 
     async def main() -> None:
