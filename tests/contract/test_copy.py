@@ -594,6 +594,37 @@ class Tasks(Saves):
         await saving
         await self.fail("bug")
 
+    def start_saving(self, how):
+        """The message calls `checkpoint` itself, or leaves that to its task."""
+
+        def save():
+            return self.checkpoint(self.hand_over()) if "given" in how else self.checkpoint()
+
+        async def in_task():
+            await save()
+
+        self.task = asyncio.create_task(in_task() if "task" in how else save())
+        return self.task
+
+    async def change_while_saving(self, how, after_s):
+        self.add()
+        saving = self.start_saving(how)
+        await asyncio.sleep(after_s)
+        self.add("half")
+        await asyncio.gather(saving, self.fail("bug", 1))
+
+    async def save_before_a_change(self, how):
+        saving = self.start_saving(how)
+        await asyncio.sleep(0.5)
+        self.add("half")
+        await saving
+        raise ValueError
+
+    def add_around_saving(self, how):
+        self.add()
+        self.start_saving(how)
+        return self.add()
+
     async def save_shielded(self):
         await asyncio.shield(self.checkpoint({"n": 1}))
         self.add()
@@ -640,6 +671,40 @@ async def test_a_message_may_await_its_checkpoint_later(stage, is_given):
     await stage.sim.run_for(2)
     assert failed.done()
     assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+WAYS_TO_SAVE = ["plain", "given", "plain in a task", "given in a task"]
+
+
+@pytest.mark.parametrize("after_s", [0.5, 12])
+@pytest.mark.parametrize("how", WAYS_TO_SAVE)
+@on_stage(Tasks)
+async def test_a_checkpoint_that_is_awaited_later_has_the_state_of_its_call(stage, how, after_s):
+    await stage.tell("read")
+    failed = begin(stage, "change_while_saving", how, after_s)
+    await stage.sim.run_for(after_s + 2)
+    assert failed.done()
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@pytest.mark.parametrize("how", WAYS_TO_SAVE)
+@on_stage(Tasks)
+async def test_a_checkpoint_of_an_unchanged_state_waits_for_no_message(stage, how):
+    await stage.tell("add")
+    failed = begin(stage, "save_before_a_change", how)
+    await stage.sim.run_for(2)
+    assert failed.done()
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@pytest.mark.parametrize("how", WAYS_TO_SAVE)
+@on_stage(Tasks)
+async def test_a_checkpoint_that_runs_after_its_message_undoes_nothing(stage, how):
+    await stage.tell("read")
+    with stage.slow_writes(0.2):
+        assert await stage.ask("add_around_saving", how) == stage.all_are(2)
+        await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 2})
 
 
 @on_stage(Tasks)

@@ -41,6 +41,7 @@ from quorate.core.servers.screens import Answer, detached
 from quorate.core.values.text import exception_parts
 from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.runtime import CheckpointCall
 from quorate.registry.objects.versions import marked
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
@@ -84,6 +85,7 @@ class Copy:
         "_before_step",
         "_checkpoints",
         "_control",
+        "_epoch",
         "_every_s",
         "_failure",
         "_has_changed",
@@ -139,6 +141,7 @@ class Copy:
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
         self._checkpoints = 0  # calls of `checkpoint(state)` in progress
+        self._epoch: object = None  # stands for the present copy, if a `CheckpointCall` refers to that
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
         self._writer: asyncio.Task[None] | None = None
@@ -319,7 +322,7 @@ class Copy:
             self.is_stale = False
             if not self._is_dirty:
                 self._note_progress()
-        self._is_halfway = False
+        self._is_halfway, self._epoch = False, None
         self._follow(self.data)
         works = self._tasks > 0 or self._control.cell.reentrant_calls() > 0
         if self._every_s is not None:
@@ -454,24 +457,6 @@ class Copy:
         self._is_current = True
         await self._wait(needs_save=True)
 
-    def has_halfway_starter(self) -> bool:
-        """Whether the running code is a task of a message that is halfway, and does not await it."""
-        return self._control.cell.has_only_started_running_code() and not self._is_unchanged()
-
-    async def wait_for_starter(self) -> bool:
-        """Wait until that message awaits the running code, or ends. Returns False after `PATIENCE_S`."""
-        site = self._lease.site
-        with suppress(TimeoutError):
-            async with site.lease_time().timeout(PATIENCE_S):
-                while self._control.cell.has_only_started_running_code():
-                    await sleep(site.clock, LOOK_S)
-                return True
-        self._advise_on_wait()
-        return False
-
-    def is_memory(self, data: bytes) -> bool:
-        return data == self._peek()
-
     def _advise_on_wait(self) -> None:
         request = self._control.cell.current_request()
         self._lease.site.kernel.limited_log.warning(
@@ -481,21 +466,87 @@ class Copy:
             "a message" if request is None else request.method,
         )
 
-    async def checkpoint(self) -> None:
-        """`save`, which raises `TooLarge` instead."""
+    # Checkpoints
+
+    def note_call(self, given: bytes | None) -> CheckpointCall:
+        """The running code calls `checkpoint`, with or without a state."""
+        if self._epoch is None:
+            self._epoch = object()
+        memory = self._peek()
+        return CheckpointCall(
+            memory if given is None else given,
+            is_memory=given in (None, memory),
+            is_own=self._is_message_itself(),
+            epoch=self._epoch,
+        )
+
+    def _is_message_itself(self) -> bool:
+        """Whether the running code is a message other than a merge, or a task that this awaits."""
+        cell = self._control.cell
+        return cell.has_whole_state() and cell.last_message() is not None and not self.is_merging
+
+    def _updated(self, call: CheckpointCall) -> CheckpointCall:
+        """A checkpoint of the memory must not undo a copy that has followed its call. So it is then one of the present memory."""
+        if call.epoch is self._epoch or not call.is_memory:
+            return call
+        present = self.note_call(None)
+        return present._replace(data=call.data, is_own=False) if present.data is None else present
+
+    async def wait_for_starter(self, call: CheckpointCall, *, is_patient: bool) -> CheckpointCall:
+        """If the caller is a task of a message that is halfway, wait until that ends, or awaits it and so makes the call its own.
+
+        Unless the caller `is_patient`, it counts as awaited after `PATIENCE_S`.
+        """
+        call = self._updated(call)
+        if call.is_own or not call.is_memory:
+            return call
+        if not self._control.cell.has_only_started_running_code() or self._is_unchanged():
+            return call
+        while not await self._is_awaited_soon():
+            self._advise_on_wait()
+            if not is_patient:
+                return self._updated(call)._replace(is_own=True)
+        return self._updated(call._replace(is_own=self._is_message_itself()))
+
+    async def _is_awaited_soon(self) -> bool:
+        site = self._lease.site
+        with suppress(TimeoutError):
+            async with site.lease_time().timeout(PATIENCE_S):
+                while self._control.cell.has_only_started_running_code():
+                    await sleep(site.clock, LOOK_S)
+                return True
+        return False
+
+    async def checkpoint(self, call: CheckpointCall) -> None:
+        """Save the memory. If the message that has made the call has gone on, save what it had then.
+
+        Raises `ClaimLost`, and as `_take` does.
+        """
+        data = call.data
+        has_gone_on = call.is_own and not (self._is_message_itself() and self._peek() == data)
+        if has_gone_on and data is not None and not (self._checkpoints or self.is_merging):
+            self._require_unspoilt()
+            if len(data) > CHECKPOINT_BYTES:
+                raise self._too_large(data)
+            self._replace(data)
+            self._epoch = None
+            await self._wait_for_save()
+            return
+        await self.wait_for_starter(call._replace(is_own=False), is_patient=True)
         if not await self.save():
             raise self._too_large(self.data)
 
-    async def checkpoint_of(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
+    async def checkpoint_of(self, call: CheckpointCall, write: Callable[[bytes], Awaitable[None]]) -> None:
         """Have `write` save a state that the user has given, which becomes the copy. Raises what that raises, and `ClaimLost`."""
-        cell = self._control.cell
-        is_whole = cell.has_whole_state()
-        is_own = is_whole and cell.last_message() is not None and not self.is_merging
-        if (self.is_merging or not self._may_copy(is_whole=is_whole)) and await self._is_saved_later(data):
+        is_whole, is_waiting = self._control.cell.has_whole_state(), self._is_message_itself()
+        meets_half = self.is_merging or not (call.is_own or self._may_copy(is_whole=is_whole))
+        if meets_half and await self._is_saved_later(call):
             return
-        if self._uncopied and not is_own:
+        if self._uncopied and not is_waiting:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
-        if is_own:
+        data = self._updated(call).data
+        assert data is not None
+        if is_waiting:
             self._follow(data if self.has_work else None)
         self._checkpoints += 1
         try:
@@ -503,35 +554,36 @@ class Copy:
                 self._require_unspoilt()
                 await self._write_given(data, write)
         except BaseException:
-            if is_own:  # the copy may lack its changes
+            if is_waiting:  # the copy may lack its changes
                 self._before_step, self._is_harmless = None, False
             raise
         finally:
             self._checkpoints -= 1
+            self._epoch = None
             self._renew_after(CALLER_TURNS)
 
-    async def _is_saved_later(self, data: bytes) -> bool:
+    async def _is_saved_later(self, call: CheckpointCall) -> bool:
         """A checkpoint meets half of a message or of a merge. If it is just the memory, a later copy stands for it.
 
         Returns False if it has to be written as it is. Raises `ClaimLost` if it would undo a merge.
         """
-        is_memory, meets_merge = self.is_memory(data), self.is_merging
-        if not (is_memory or meets_merge):
+        meets_merge = self.is_merging
+        if not (call.is_memory or meets_merge):
             return False
         reachable("shards: a checkpoint waits for a message or a merge")
-        if await self._is_copied_soon() and is_memory:
+        if (self._is_unchanged() or await self._is_copied_soon()) and call.is_memory:
             await self._wait_for_save()
             return True
         if (meets_merge or self.is_merging) and not (self.is_merging and self._may_copy(is_whole=False)):
             raise ClaimLost(self._one.term, self._one.fence)
         return False
 
-    async def _write_given(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
+    async def _write_given(self, data: bytes, write: Callable[[bytes], Awaitable[None]]) -> None:
         """While the write may have happened, the next owner may begin with it. So it is the copy meanwhile."""
         before = self.data
         self._replace(data)
         try:
-            await write()
+            await write(data)
         except QuorateError as error:
             if not isinstance(error, OutcomeUnknown):
                 self.data = before
@@ -548,6 +600,8 @@ class Copy:
     def _renew_between_messages(self) -> None:
         if not self.is_over:
             self.renew(self._control.cell.has_whole_state())
+
+    # Writes
 
     def doubt(self) -> None:
         """The store may have lost the copy."""
@@ -642,6 +696,10 @@ class Copy:
                 await self.save_merged(self._read(), fence)
         finally:
             self.is_merging = self.is_reconciling = False
+
+    async def end_merge(self, call: CheckpointCall, fence: int) -> None:
+        """A checkpoint of `reconcile`. One of the memory has all that is merged by now."""
+        await self.save_merged(self._read() if call.is_memory or call.data is None else call.data, fence)
 
     async def save_merged(self, data: bytes, fence: int) -> None:
         """End a merge with its save, also from inside `reconcile`. Raises `ClaimLost`.
