@@ -163,6 +163,8 @@ class Producer:
                     own = self._of_the_method(error)
             if cell.state != ALIVE or self._cancelled:
                 return
+            if cell.control is not None and cell.control.verify is not None:
+                cell.control.verify()
             self._yielded = True
             while prepare is not None or full:
                 try:

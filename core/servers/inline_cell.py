@@ -273,6 +273,8 @@ class InlineServerCell(ServerCell):
 
     def _may_return(self, gate: Gate) -> bool:
         """An inline call has ended. Returns whether the copier and the gate let its result leave now."""
+        if self.control is not None and self.control.verify is not None:
+            return False
         copier = None if self.control is None else self.control.copier
         return (copier is None or copier.renew(True)) and gate.check() is True
 

@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 from quorate.registry.routing.done import Done
 
-__all__ = ["Awaited", "Done", "WithModel", "coroutine_function"]
+__all__ = ["Done", "WithModel", "coroutine_function"]
 
 F = TypeVar("F", bound=Callable[..., Awaitable[None]])
 
@@ -33,22 +33,3 @@ class WithModel(Protocol):
     def state(self) -> _Dataclass | _PydanticModel: ...
 
     once_limit: ClassVar[int]
-
-
-class Awaited:
-    """Work that begins when `run()` is awaited. If that is dropped instead, `forgotten` is called."""
-
-    __slots__ = ("_begun", "_forgotten", "_work")
-
-    def __init__(self, work: Callable[[], Awaitable[None]], forgotten: Callable[[], None]) -> None:
-        self._work = work
-        self._forgotten = forgotten
-        self._begun = False
-
-    async def run(self) -> None:
-        self._begun = True
-        await self._work()
-
-    def __del__(self) -> None:
-        if not self._begun:
-            self._forgotten()

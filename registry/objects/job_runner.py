@@ -75,6 +75,7 @@ class Job(NamedTuple):
     stop_children: Callable[[], Awaitable[None]]
     is_debugged: Callable[[], bool] | None = None  # while it is true, a run has no time limit
     has_ended: Callable[[], bool] = lambda: False  # its singleton's process
+    verify: Callable[[], None] = lambda: None  # raises if the run must not count as done
 
 
 class JobRunner:
@@ -208,6 +209,10 @@ class JobRunner:
         PART.set(part)
         self._records.begins()
         await (self._job.method(at) if self._takes_time else self._job.method())
+        try:
+            self._job.verify()
+        except RuntimeError as error:
+            raise Exit(error) from error  # otherwise all later runs would fail for this one
         if (journal := running_journal()) is not None:
             journal.view.changes(None)  # raises for a change outside a transaction
 

@@ -15,8 +15,14 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, over
 
 from quorate.core import From
 from quorate.core.servers.generators import Producer
-from quorate.registry.objects.awaitables import Awaited, Done, WithModel, coroutine_function
-from quorate.registry.objects.singleton import HANDED_OVER, Singleton, state_to_save
+from quorate.registry.objects.awaitables import Done, WithModel, coroutine_function
+from quorate.registry.objects.singleton import (
+    HANDED_OVER,
+    Singleton,
+    retire_now,
+    save_checkpoint,
+    state_to_save,
+)
 from quorate.registry.objects.stored_state import StoredState
 from quorate.registry.objects.temporaries import OF_A_TEMPORARY
 from quorate.registry.objects.typed_state import OVERTAKEN, declared_model, is_open
@@ -193,9 +199,14 @@ class Durable(Singleton[Any], Generic[Model]):
         is_temporary = sys.getrefcount(new) == OF_A_TEMPORARY
         runtime.model.replace(new, is_temporary=is_temporary)
 
-    async def checkpoint(self, state: Any = HANDED_OVER) -> None:
+    @coroutine_function
+    def checkpoint(self, state: Any = HANDED_OVER) -> Coroutine[Any, Any, None]:
         """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
-        await self._quorate_runtime.checkpoint(state_to_save(self, state), super().checkpoint)
+
+        async def save() -> None:
+            await self._quorate_runtime.checkpoint(state_to_save(self, state), partial(save_checkpoint, self))
+
+        return self._quorate_runtime.to_await("checkpoint", save())
 
     @overload
     def retire(self: WithModel) -> Done: ...
@@ -208,26 +219,26 @@ class Durable(Singleton[Any], Generic[Model]):
         There, the deletion happens at the commit, so an error before that calls it off. Elsewhere, it waits for its turn, and also
         deletes what is saved meanwhile. So if the state decides, read it and retire inside one `quorate.transaction()`.
         """
-        journal = self._quorate_runtime.journal
+        runtime: DurableRuntime = self._quorate_runtime
+        journal = runtime.journal
         if journal is None:
-            return Singleton.retire(self)
+            return runtime.to_await("retire", retire_now(self))
         if (one := journal.writer()) is not None:
-            self._quorate_runtime.require_may_retire()
+            runtime.require_may_retire()
             one.retires = True
             return Done()
         journal.refuse_left_behind("retire")
 
         async def in_transaction() -> None:
-            before = journal.view.overtaken()
+            view: Any = journal.view  # that of a model
+            before = view.overtaken()
             async with transaction():
                 await Durable.retire(self)
-                if journal.view.overtaken() > before:
+                if view.overtaken() > before:
                     journal.host.warn(OVERTAKEN, loss=True)
 
-        forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
-        return Awaited(
-            partial(Singleton.retire, self) if journal.has_own_writes else in_transaction, forgotten
-        ).run()
+        steps = retire_now(self) if journal.has_own_writes else in_transaction()
+        return runtime.to_await("retire", steps)
 
     # What `core` asks of a server
 

@@ -32,6 +32,7 @@ class SavedCaller(From[Any]):
 
     def reply(self, value: Any) -> None:
         if self.waiting and (journal := self._journal()) is not None:
+            self._verify()
             self._hold(journal, partial(super().reply, journal.held_copy(value)))
 
     def fail(self, error: Exception) -> None:

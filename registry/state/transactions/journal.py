@@ -54,6 +54,13 @@ class Host(Protocol):
 
     pid: Pid
 
+    @property
+    def unbegun(self) -> object:
+        """None if `verify` has nothing to check."""
+
+    def verify(self) -> None:
+        """Raise if the method that has just ended must not be committed."""
+
     def alive(self) -> bool: ...
 
     def attributes(self) -> dict[str, Any]:

@@ -125,6 +125,8 @@ def handle_plainly(
     one, machine, answer = journal.begin(EXCLUSIVE), journal.machine, None
     try:
         result = call_method(method, server, args, kwargs)
+        if journal.host.unbegun is not None and method is not _first_step:
+            journal.host.verify()
         collects = journal.changes_in_place and method is not _first_step  # or `invoke` has done it
         if type(result) is CoroutineType or one.retires or (collects and journal.view.early_changes(one)):
             one.phase, rest = STALLED, handle(journal, partial(_rest, journal, result), told, begun=one)
@@ -226,6 +228,8 @@ async def result_of(
             one.unbegun += (result,)
             await sleep(0)  # the rest needs a task
         result = await result
+    if journal.host.unbegun is not None:
+        journal.host.verify()
     return journal.view.detached(result)
 
 
@@ -287,7 +291,10 @@ def _after_error(
 
 
 async def _rest(journal: Journal, result: Any) -> Any:
-    return journal.view.detached(await result if isinstance(result, Coroutine) else result)
+    if isinstance(result, Coroutine):
+        result = await result
+        journal.host.verify()
+    return journal.view.detached(result)
 
 
 async def _fail(one: Transaction, journal: Journal, error: BaseException) -> None:

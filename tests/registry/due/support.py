@@ -83,9 +83,6 @@ class PlainBell(Durable, name="bell"):
     async def set(self, method, /, *args, **when):
         await self.set_reminder(getattr(self, method), *args, **when)
 
-    def forget_await(self):
-        self.set_reminder(self.ring, "lost", after_s=0)
-
     async def cancel(self, name):
         await self.cancel_reminder(name)
 

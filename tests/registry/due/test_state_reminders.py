@@ -259,18 +259,6 @@ def test_a_cancellation_drops_all_immediate_reminders_of_a_method():
     assert seen.rang == ["other"]
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_a_forgotten_await_is_logged_in_a_class_without_a_model(caplog):
-    async def main():
-        async with alone(PlainBell) as sim:
-            ref = await find(sim, PlainBell, entity=True)
-            await ref.call(PlainBell.set, "ring", "a", after_s=0)
-            await ref.call(PlainBell.forget_await)
-
-    simulate(main)
-    assert caplog.text.count("await self.set_reminder(") == 1
-
-
 def test_a_reminder_that_retires_its_entity_leaves_nothing():
     async def main():
         async with cluster(Bell, states=database, nodes=2) as sim:
