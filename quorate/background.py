@@ -222,7 +222,8 @@ class BackgroundNode(SyncClient):
         if owns is False:
             return
         if launchers.will_serve():
-            launchers.require_real_threads()  # a hook could only log it
+            launchers.require_real_threads()  # a hook could only log these
+            launchers.require_handover()
         self._owns_when_serving = True
         launchers.when_serving(self._patches, self._own)
         what = launchers.why_no_owner()
@@ -264,8 +265,10 @@ class BackgroundNode(SyncClient):
                 return
             launchers.require_real_threads()
             launchers.require_safe_threads()
-            launchers.warn_of_abrupt_sigterm()
             node = Node(**self._arguments())
+            launchers.require_handover(
+                [name for name, kind in node.exports.servers().items() if description_of(kind).keeps_changes]
+            )
             _Termination.include(self._patches, self)
             self._run(node)
         if caller is not None:

@@ -10,7 +10,7 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
@@ -27,6 +27,9 @@ from quorate.core.runtime.untold_forks import has_lost_threads
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"
 _UWSGI_GRACEFUL = "unix_signal:15 gracefully_kill_them_all"
+_UWSGI_IGNORING = (
+    "unix_signal:15 getpid"  # uWSGI takes any C function as a handler, and this one does nothing
+)
 _HELPERS = (
     "multiprocessing.spawn.prepare",
     "multiprocessing.spawn.import_main_path",
@@ -119,15 +122,22 @@ def require_safe_threads() -> None:
         )
 
 
-def warn_of_abrupt_sigterm() -> None:
-    """Warn if uWSGI would not let a busy worker finish at SIGTERM. It calls no exit hook in such a worker."""
+def require_handover(unsaved: Sequence[str] = ()) -> None:
+    """Raise `ConfigError` if SIGTERM would end a busy worker of uWSGI without a handover. uWSGI calls no exit hook in such a worker.
+
+    `unsaved` names the classes that reply before they are saved. Their worker must also outlast a SIGTERM of its own, as systemd sends.
+    """
     if (uwsgi := _uwsgi()) is None:
         return
-    if not uwsgi.masterpid() or _UWSGI_GRACEFUL not in repr(uwsgi.opt.get("hook-master-start")):
-        _warn_in_uwsgi(
-            "uWSGI ends a worker without a handover if SIGTERM comes during a request, and unsaved changes of its objects "
-            "are then lost. Set uWSGI's options `master = true` and, after any other such hook, "
-            f"`hook-master-start = {_UWSGI_GRACEFUL}`"
+    hooks = {"hook-master-start": _UWSGI_GRACEFUL} | ({"hook-accepting": _UWSGI_IGNORING} if unsaved else {})
+    lines = [] if uwsgi.masterpid() else ["master = true"]
+    lines += [f"{name} = {hook}" for name, hook in hooks.items() if hook not in repr(uwsgi.opt.get(name))]
+    if lines:
+        loss = f", and lose the unsaved changes of {', '.join(unsaved)}" if unsaved else ""
+        raise ConfigError(
+            f"at SIGTERM, uWSGI would end a busy worker without a handover{loss}, so no objects run here. Add "
+            f"{' and '.join(f'`{one}`' for one in lines)} to the end of uWSGI's options. If this process only makes calls, pass "
+            'owns=False instead (in Django, QUORATE = {"owns": False})'
         )
 
 

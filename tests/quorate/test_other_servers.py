@@ -1,13 +1,12 @@
 """`quorate.start` under gevent and uWSGI, on the real servers."""
 
 import http.client
-import json
 import os
 import re
-import socket
+import signal
 import sys
 import time
-from contextlib import chdir, closing
+from contextlib import closing
 
 import pytest
 
@@ -61,9 +60,18 @@ def start_again():
     say("forked")
 """
 LOST_THREADS = "uWSGI has forked this process while other threads ran"
-NO_HANDOVER = "uWSGI ends a worker without a handover"
+NO_HANDOVER = "uWSGI would end a busy worker without a handover"
 GRACEFUL_HOOK = "unix_signal:15 gracefully_kill_them_all"
 GRACEFUL = f"--hook-master-start '{GRACEFUL_HOOK}'"
+IGNORING_HOOK = "unix_signal:15 getpid"
+RECONCILES = APP.replace(
+    "    @quorate.idempotent",
+    """    def take_over(self, state): ...
+    def hand_over(self): ...
+    def reconcile(self, parked): ...
+
+    @quorate.idempotent""",
+)
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
 
@@ -123,8 +131,7 @@ def test_under_gevent_a_call_is_refused_with_the_cure(tmp_path, program):
 
 @pytest.mark.parametrize(
     ("options", "warnings"),
-    # Without a master, the first worker is the process that has loaded the application.
-    [("--master", 2), ("--master --threads 2", 2), ("--master --lazy-apps", 0), ("", 1)],
+    [("--master", 2), ("--master --threads 2", 2), ("--master --lazy-apps", 0)],
 )
 def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options, warnings):
     hooks = POSTFORK * (options == "--master")
@@ -133,12 +140,10 @@ def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options, warnings):
     with running(uwsgi(port, options), tmp_path) as server:
         assert answers_of_workers(server, port) == ["True", "True"]
         assert server.output().count(LOST_THREADS) == warnings
-        assert (NO_HANDOVER in server.output()) == ("--master" not in options)
         if hooks:
             server.says("forked", 2)
-        if options:
-            assert server.terminate() == 0
-            assert "handed over" in server.output()
+        assert server.terminate() == 0
+        assert "handed over" in server.output()
         assert "Segmentation" not in server.output() and "Traceback" not in server.output()
 
 
@@ -176,9 +181,9 @@ def application(environ, respond):
 """
     (tmp_path / "app.py").write_text(APP + program)
     port = run(free_port())
-    with running(uwsgi(port, "--master", sigterm="--die-on-term"), tmp_path) as server:
+    with running(uwsgi(port, "--master"), tmp_path) as server:
         assert answers_of_workers(server, port) == ["serves", "serves"]
-        assert server.output().count(LOST_THREADS) == server.output().count(NO_HANDOVER) == 2
+        assert server.output().count(LOST_THREADS) == 2
 
 
 def test_threads_that_have_ended_in_the_master_of_uwsgi_are_left_alone(tmp_path):
@@ -218,18 +223,35 @@ with ThreadPoolExecutor() as other:
 
 
 @pytest.mark.parametrize(
-    "sigterm",
-    [GRACEFUL.replace(":15", ":1"), GRACEFUL.replace("master-start", "pre-app")],
-    ids=["another signal", "another hook"],
+    ("options", "cure"),
+    [
+        ("--master --die-on-term", GRACEFUL_HOOK),
+        ("--master " + GRACEFUL.replace(":15", ":1"), GRACEFUL_HOOK),
+        ("--master " + GRACEFUL.replace("master-start", "pre-app"), GRACEFUL_HOOK),
+        (GRACEFUL, "master = true"),
+    ],
+    ids=["no hook", "another signal", "another hook", "no master"],
 )
-def test_a_hook_of_uwsgi_that_misses_sigterm_gets_the_warning(tmp_path, sigterm):
+def test_a_uwsgi_whose_workers_cannot_hand_over_is_refused_with_the_cure(tmp_path, options, cure):
     (tmp_path / "app.py").write_text(APP + WSGI)
-    with running(uwsgi(run(free_port()), "--master", sigterm), tmp_path) as server:
-        assert len(server.says(NO_HANDOVER, 2)) == 2
+    with running(uwsgi(run(free_port()), options, sigterm=""), tmp_path) as server:
+        assert server.exit_code() != 0
+        assert re.search(f"ConfigError.*{NO_HANDOVER}.*{cure}", server.output())
 
 
-@pytest.mark.parametrize("options", ["--master", "--master --threads 2"])
-def test_a_worker_of_uwsgi_that_is_in_a_request_at_sigterm_hands_over(tmp_path, options):
+def test_a_class_that_replies_before_its_save_also_needs_the_hook_of_the_workers(tmp_path):
+    (tmp_path / "app.py").write_text(RECONCILES + WSGI)
+    port = run(free_port())
+    with running(uwsgi(port, "--master --processes 1"), tmp_path) as server:
+        refusal = f"ConfigError.*changes of place.*`hook-accepting = {IGNORING_HOOK}`"
+        server.says(refusal)
+        assert get(port) == ""
+        server.says(refusal, 2)
+
+
+@pytest.mark.parametrize("to_all", [False, True], ids=["to the master", "to all processes"])
+@pytest.mark.parametrize("options", ["--master", "--master --threads 2 --lazy-apps"])
+def test_a_worker_of_uwsgi_that_is_in_a_request_at_sigterm_hands_over(tmp_path, options, to_all):
     program = """
 import time
 
@@ -240,7 +262,8 @@ def application(environ, respond):
     respond("200 OK", [])
     return [b"done"]
 """
-    (tmp_path / "app.py").write_text(APP + program)
+    (tmp_path / "app.py").write_text((RECONCILES if to_all else APP) + program)
+    options += f" --hook-accepting '{IGNORING_HOOK}'" * to_all
     port = run(free_port())
     with (
         running(uwsgi(port, f"{options} --processes 1"), tmp_path) as server,
@@ -248,28 +271,11 @@ def application(environ, respond):
     ):
         server.says("spawned uWSGI worker 1")
         connection.request("GET", "/")
-        server.says(r"busy \d+")
+        [worker] = server.says(r"busy (\d+)")
+        if to_all:
+            os.kill(int(worker), signal.SIGTERM)
         assert server.terminate() == 0
         assert "handed over" in server.output() and NO_HANDOVER not in server.output()
-
-
-def test_with_die_on_term_an_idle_worker_of_uwsgi_hands_over_and_has_warned_of_busy_ones(tmp_path):
-    (tmp_path / "app.py").write_text(APP + WSGI)
-    port = run(free_port())
-    options = "--master --stats stats.socket"
-
-    def are_idle():
-        with socket.socket(socket.AF_UNIX) as stats, chdir(tmp_path):
-            stats.connect("stats.socket")
-            with stats.makefile() as text:
-                return {worker["status"] for worker in json.load(text)["workers"]} == {"idle"}
-
-    with running(uwsgi(port, options, sigterm="--die-on-term"), tmp_path) as server:
-        assert answers_of_workers(server, port) == ["True", "True"]
-        assert len(re.findall(f"{NO_HANDOVER}.*{GRACEFUL_HOOK}", server.output())) == 2
-        server.until(are_idle)
-        assert server.terminate() == 0
-        assert "handed over" in server.output()
 
 
 @pytest.mark.parametrize(("thread", "warnings"), [(THREAD, 2), ("", 0)], ids=["a thread", "no thread"])
@@ -298,7 +304,7 @@ def test_uwsgi_runs_a_blocking_job_without_a_request_also_after_a_reload(tmp_pat
     job = "import os, quorate\n@quorate.every(0.5)\ndef job(own): print('runs with', own.fence, flush=True)\n"
     start = "quorate.start(exports=[job], store='sqlite://q.db', preset='wan'); application = print"
     (tmp_path / "app.py").write_text(job + start)
-    command = uwsgi(run(free_port()), "--master --touch-workers-reload app.py", sigterm="--die-on-term")
+    command = uwsgi(run(free_port()), "--master --touch-workers-reload app.py")
     with running(command, tmp_path) as server:
         before = server.says(r"runs with (\d+)")[-1]
         os.utime(tmp_path / "app.py", (0, time.time() + 60))
