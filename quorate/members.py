@@ -126,15 +126,3 @@ def checked_labels(roles: Collection[str], zone: str, version: str, tags: Mappin
         if count > LABELS_LIMIT:
             raise ConfigError(f"a node has at most {LABELS_LIMIT} {what}, not {count}")
     return Labels(tuple(sorted(set(roles))), zone, version, tuple(sorted(tags.items())))
-
-
-def warn_of_clear_text(name: str, listen_host: str | None) -> None:
-    """Warn if a node without TLS can be reached from other machines."""
-    host = listen_host or NodeName.parse(name).host
-    if not is_loopback(host):
-        log.warning(
-            "%s listens on %s without TLS, so anyone on the network path can read and change its traffic. Unless the "
-            "network is encrypted, use tls=, or --tls-cert, --tls-key and --tls-ca",
-            name,
-            host,
-        )

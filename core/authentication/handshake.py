@@ -3,32 +3,37 @@
     dialer                                        acceptor
     HELLO  magic, versions, role, lane, nonce  ─▶
                                                ◀─  HELLO  (the same, with its own nonce)
-    PROOF  HMAC(key, "dialer", hellos), twice  ─▶  chooses a key that both have
-    checks it                                  ◀─  0 | PROOF  HMAC(key, "acceptor", hellos, proof)
+    ROUTE | PROOF  HMAC(key, "dialer"), twice  ─▶  chooses a key that both have
+    checks it                                  ◀─  0 | ROUTE | PROOF  HMAC(key, "acceptor")
+        if the routes ask for it, the rest is inside TLS, whose key is HMAC(key, "encryption")
                                                ◀─  IDENT  length, msgpack, MAC
     IDENT  length, msgpack, MAC                ─▶  decides
                                                ◀─  0, and frames follow; or a refusal
 
-Until the peer has proven that it has the cookie, only fields of fixed size and position are read. The HMAC (SHA-256)
-covers both nonces, the versions, the roles and the lane. So a recorded handshake fails against a fresh nonce, a
-reflected proof fails because of its label, and an attacker cannot force an older version. The MAC of IDENT covers both
-hellos too, so it belongs to this handshake and to the peer that gave the proof. A refusal is one byte. The first ten
-bytes of HELLO have the same layout in all versions, so that any two versions can report that they do not match.
+Until the peer has proven that it has the cookie, only fields of fixed size and position are read. Each HMAC (SHA-256)
+covers both nonces, the versions, the roles, the lane, and the routes that were sent before it. So a recorded handshake fails
+against a fresh nonce, a reflected proof fails because of its label, and an attacker cannot force an older version or clear
+text. The MAC of IDENT covers the same, so it belongs to this handshake and to the peer that gave the proof. A refusal is one
+byte. The first ten bytes of HELLO have the same layout in all versions, so that any two versions can report that they do not
+match.
 
 The dialer's proof has 128 bits for each of its two keys (`cookie.py`), or the same bits twice if it has one. Whoever
 gets a proof can test guesses of the cookie, and one side has to be first. It is the dialer, so that strangers get
-nothing by connecting. Under TLS, the handshake begins only after the peer's certificate is verified.
+nothing by connecting. With certificates (`tls.py`), the handshake begins only after that of the peer is verified.
 
-Without TLS, the frames that follow are neither encrypted nor authenticated.
+`route.py` says which connections are encrypted, and `encryption.py` how. That begins after both proofs, so strangers cause no
+TLS work, and its key comes from the same key as they do, so it offers no cheaper test of a guess. The acceptor is the client of
+TLS, which saves a round trip. Version 2, that of 0.7.0, has no routes and no encryption.
 
 `Identified` is returned only after both the proof and the MAC of IDENT have been verified.
 """
 
 import hashlib
 import hmac
+import ssl
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 
 from quorate.core.errors import DecodeError
@@ -36,10 +41,12 @@ from quorate.core.values.frames import Lane
 
 from .cookie import Cookie, keys_of
 from .ident import IDENT_LIMIT_BYTES, Ident
+from .route import EXPOSED, needs_encryption
 
 MAGIC = b"QUORUM"
 VERSION_MIN = 2
-VERSION_MAX = 2
+VERSION_MAX = 3
+_VERSION_OF_ROUTES = 3
 NONCE_BYTES = 32
 PROOF_BYTES = 32
 _HELLO = struct.Struct(f">{len(MAGIC)}sHHBB{NONCE_BYTES}s")
@@ -78,6 +85,7 @@ class Failure(Enum):
     GARBAGE = "garbage"  # the peer is not a quorate node, or violates the protocol
     VERSION = "version"
     TLS = "tls"  # the peer uses TLS, and this side does not
+    NO_ENCRYPTION = "no_encryption"  # the connection needs it, and this side's `ssl` has no pre-shared keys
     WRONG_COOKIE = "wrong_cookie"
     REFLECTED = "reflected"  # this node received its own HELLO
     TOO_LARGE = "too_large"  # IDENT over its limit
@@ -92,6 +100,7 @@ class State(Enum):
 
     HELLO = "waiting for the peer's hello"
     PROOF = "waiting for the peer's proof"
+    ENCRYPTING = "beginning to encrypt"
     IDENT = "waiting for the peer's identity"
     DECIDING = "deciding whether to accept the peer"
     VERDICT = "waiting for the peer to accept"
@@ -111,6 +120,15 @@ class Hello:
 
     def encode(self) -> bytes:
         return _HELLO.pack(MAGIC, self.version_min, self.version_max, self.role, self.lane, self.nonce)
+
+
+@dataclass(frozen=True, slots=True)
+class Encrypt:
+    """The caller writes `bytes_to_send`, begins TLS with this key, and calls `encrypted`. `rest` belongs to TLS already."""
+
+    key: bytes = field(repr=False)
+    server: bool
+    rest: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +159,7 @@ class Failed:
     versions: tuple[int, int] | None = None
 
 
-Event = Identified | Opened | Failed
+Event = Encrypt | Identified | Opened | Failed
 
 
 class Handshake:
@@ -155,12 +173,22 @@ class Handshake:
         self.version = 0
         self._keys = keys_of(cookie).each
         self._key = b""  # the one that both sides have
-        self._transcript = b""  # both hellos, and then the dialer's proof
+        self._transcript = b""  # both hellos, then the dialer's route and proof, then the acceptor's route
+        self._route = EXPOSED
         self._in = bytearray()
         self._out = bytearray()
         self._events: list[Event] = []
 
     # -- for the caller -------------------------------------------------------------------------------------
+
+    def connected(self, route: bytes) -> None:
+        """The connection is made, and this side sees it on that route."""
+        self._route = route
+
+    def encrypted(self) -> None:
+        """The caller has begun TLS. From now on, it passes only what TLS has decrypted."""
+        assert self.state is State.ENCRYPTING, self.state
+        self._expect_ident()
 
     def receive(self, data: bytes) -> list[Event]:
         """Process bytes from the peer. Any input leads to a known state, and only a limited amount is buffered."""
@@ -193,7 +221,7 @@ class Handshake:
     @property
     def proven(self) -> bool:
         """Whether the peer has proven that it has the cookie."""
-        return self.state in (State.IDENT, State.DECIDING, State.VERDICT, State.OPEN)
+        return self.state not in (State.HELLO, State.PROOF, State.FAILED)
 
     # -- steps of both sides -------------------------------------------------------------------------------
 
@@ -265,6 +293,29 @@ class Handshake:
         self.state = State.DECIDING
         self._events.append(Identified(self.ident))
         return True
+
+    def _own_route(self) -> bytes:
+        """The route as it is sent. Empty in version 2, and then so is the peer's."""
+        return self._route if self.version >= _VERSION_OF_ROUTES else b""
+
+    def _after_proofs(self, peer_route: bytes, *, server: bool) -> None:
+        """Continue in clear text, or ask the caller for TLS."""
+        if self.version < _VERSION_OF_ROUTES or not needs_encryption(self._route, peer_route):
+            self._expect_ident()
+        elif not ssl.HAS_PSK_TLS13:
+            self._fail(
+                Failure.NO_ENCRYPTION,
+                f"this Python cannot encrypt with the cookie, because {ssl.OPENSSL_VERSION} has no pre-shared keys "
+                "for TLS 1.3: use a Python that is built with OpenSSL, or give all nodes certificates (tls=)",
+            )
+        else:
+            self.state = State.ENCRYPTING
+            self._events.append(
+                Encrypt(self._mac(self._key, "encryption"), server, self._take(len(self._in)))
+            )
+
+    def _expect_ident(self) -> None:
+        self.state = State.IDENT
 
     def _mac(self, key: bytes, label: str, body: bytes = b"") -> bytes:
         """Return the HMAC of the label, the transcript and `body`. Only `body` varies in length for a given label."""
@@ -361,8 +412,9 @@ class DialerHandshake(Handshake):
         if peer.role is not Role.NODE or peer.lane is not self.hello.lane:
             self._fail(Failure.GARBAGE, "the peer replied with the wrong role or lane")
             return
+        self._transcript += self._own_route()
         proof = b"".join(self._mac(key, "dialer")[:_HALF] for key in (self._keys[0], self._keys[-1]))
-        self._out += proof
+        self._out += self._own_route() + proof
         self._transcript += proof
         self.state = State.PROOF
 
@@ -372,16 +424,19 @@ class DialerHandshake(Handshake):
         if self._in[0] != _PROCEED:
             self._refused(self._in[0])
             return False
-        if len(self._in) < 1 + PROOF_BYTES:
+        route_bytes = len(self._own_route())
+        if len(self._in) < 1 + route_bytes + PROOF_BYTES:
             return False
         self._take(1)
+        peer_route = self._take(route_bytes)
+        self._transcript += peer_route
         if not self._choose_key("acceptor", self._take(PROOF_BYTES)):
             self._fail(
                 Failure.WRONG_COOKIE,
                 "the peer accepted this node's proof of the cookie, but its own is wrong",
             )
             return False
-        self.state = State.IDENT
+        self._after_proofs(peer_route, server=True)
         return True
 
     def _step_verdict(self) -> bool:
@@ -459,19 +514,25 @@ class AcceptorHandshake(Handshake):
         self.state = State.PROOF
 
     def _step_proof(self) -> bool:
-        if len(self._in) < PROOF_BYTES:
+        route_bytes = len(self._own_route())
+        if len(self._in) < route_bytes + PROOF_BYTES:
             return False
+        peer_route = self._take(route_bytes)
+        self._transcript += peer_route
         proof = self._take(PROOF_BYTES)
         if not self._choose_key("dialer", proof[:_HALF], proof[_HALF:]):
             self._out += bytes((Refusal.WRONG_COOKIE,))
             self._fail(Failure.WRONG_COOKIE, "the peer has a different cookie", Refusal.WRONG_COOKIE)
             return False
-        self._transcript += proof
-        self._out += bytes((_PROCEED,))
+        self._transcript += proof + self._own_route()
+        self._out += bytes((_PROCEED,)) + self._own_route()
         self._out += self._mac(self._key, "acceptor")
-        self._send_ident(self._ident)
-        self.state = State.IDENT
+        self._after_proofs(peer_route, server=False)
         return True
+
+    def _expect_ident(self) -> None:
+        self._send_ident(self._ident)
+        super()._expect_ident()
 
     def _step_verdict(self) -> bool:
         raise AssertionError("an acceptor never waits for a verdict")

@@ -1,7 +1,8 @@
 """One TCP connection of a link or of a command-line client: first its handshake, then frames.
 
 An `asyncio.Protocol` that moves bytes between a transport and two pure state machines, `Handshake` and `FrameParser`.
-Frames are parsed only after the handshake has succeeded. After `close` or `abort`, no frame is delivered.
+Frames are parsed only after the handshake has succeeded. After `close` or `abort`, no frame is delivered. If the handshake
+asks for encryption, an `EncryptedTransport` takes the place of the transport.
 
 Frames that are sent together leave in one write: at the end of the read of this connection that is being handled, or else in the
 next turn of the event loop.
@@ -15,20 +16,25 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol, cast
 
+from quorate.core.authentication.encryption import Encryption
 from quorate.core.authentication.handshake import (
     AcceptorHandshake,
     DialerHandshake,
+    Encrypt,
     Event,
     Failed,
     Identified,
     Opened,
     State,
 )
+from quorate.core.authentication.route import route_of
 from quorate.core.lanes.clocks import STAMP, HybridClock
 from quorate.core.runtime.hurry import PatientTimer, pace_of
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.slices import SLICE_S, URGENT, Overtime, fair_share
 from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Internal
+
+from .encrypted_transport import EncryptedTransport
 
 _GRACE = 3  # the rest of a link takes up to this many times the turns of a busy peer's first proof
 _HELD_LIMIT_BYTES = 64 * 1024  # of frames that arrive before the other lane has finished its handshake
@@ -102,6 +108,7 @@ class Connection(asyncio.Protocol):
         counters: LinkCounters,
         *,
         close_s: float,
+        has_tls: bool,
     ) -> None:
         self.handshake = handshake
         self.heard = False  # data arrived since the link last set this to False
@@ -127,6 +134,7 @@ class Connection(asyncio.Protocol):
         """More time for the rest of the link, if the peer was slow to prove the cookie. Without that proof, there is none."""
         self._counters = counters
         self._close_s = close_s
+        self._has_tls = has_tls  # with certificates, between the two ends
         self._transport: asyncio.Transport | None = None
         self._gathers = False  # whether the transport's `writelines` saves a copy
         self._timer: Timer | None = None
@@ -157,6 +165,7 @@ class Connection(asyncio.Protocol):
         remaining_s = self.handshake.deadline - self._clock.monotonic()
         self._timer = PatientTimer(self._clock, max(0.0, remaining_s), self._expire)
         self._pace.handshakes[self] = transport
+        self.handshake.connected(route_of(transport, has_tls=self._has_tls))
         self._push_handshake()
 
     def data_received(self, data: bytes) -> None:
@@ -246,7 +255,7 @@ class Connection(asyncio.Protocol):
     # -- the handshake -------------------------------------------------------------------------------------
 
     def certificate(self) -> dict[str, Any]:
-        """The verified certificate of the peer. Empty without TLS."""
+        """The verified certificate of the peer. Empty if it has shown none."""
         return (self._transport and self._transport.get_extra_info("peercert")) or {}
 
     def advance(self, events: list[Event] | None = None) -> None:
@@ -259,6 +268,9 @@ class Connection(asyncio.Protocol):
             if self._closing and not even_closing:
                 return
             match event:
+                case Encrypt():
+                    self._encrypt(event)
+                    continue
                 case Opened(rest=rest):
                     self._stop_timer()
                     self._handshake_bytes = self.bytes_received - len(rest)
@@ -270,6 +282,13 @@ class Connection(asyncio.Protocol):
                 case Failed():
                     self._stop_timer()
             self._owner.handshake_event(self, event)
+
+    def _encrypt(self, event: Encrypt) -> None:
+        transport = EncryptedTransport(self.transport, self, Encryption(event.key, server=event.server))
+        self.use(transport)
+        self.handshake.encrypted()
+        self._push_handshake()
+        transport.data_received(event.rest)
 
     def _push_handshake(self) -> None:
         out = self.handshake.bytes_to_send()

@@ -163,7 +163,14 @@ class Endpoint:
     def _connection(
         self, handshake: AcceptorHandshake | DialerHandshake, owner: ConnectionOwner
     ) -> Connection:
-        return Connection(handshake, owner, self.runtime.clock, self.counters, close_s=self.config.close_s)
+        return Connection(
+            handshake,
+            owner,
+            self.runtime.clock,
+            self.counters,
+            close_s=self.config.close_s,
+            has_tls=self.tls is not None,
+        )
 
     def opened(self, connection: Connection) -> None:
         self.connections[connection] = None

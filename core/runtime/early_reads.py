@@ -19,6 +19,7 @@ from .internals import expect
 log = logging.getLogger("quorate.node")
 
 READ_BYTES = 1 << 16
+CARRIER = "quorate.carrier"  # for `get_extra_info`: the transport of the loop below one that wraps it
 
 Readers = dict[int, Callable[[], None]]  # by descriptor
 
@@ -39,7 +40,8 @@ def check_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 def readers_of(loop: Any, transports: Iterable[asyncio.BaseTransport]) -> Readers:
     found: Readers = {}
-    for transport in transports:
+    for outer in transports:
+        transport = outer.get_extra_info(CARRIER, outer)
         with suppress(AttributeError, KeyError, ValueError, OSError):  # it is closed, relayed or simulated
             descriptor = transport.get_extra_info("socket").fileno()
             if type(transport).__module__ == "uvloop.loop":

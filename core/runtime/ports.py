@@ -15,6 +15,9 @@ from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 if TYPE_CHECKING:
     from .guarded_child import Ending
 
+SIMULATED = "quorate.simulated"
+"""The `get_extra_info` of a simulated transport answers True. It is not encrypted, because TLS draws its own random numbers."""
+
 SYNC_LIMIT_S = 30.0
 """A disk that has not completed any sync for this long has failed."""
 

@@ -14,6 +14,8 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Literal, Protocol
 
+from quorate.core.runtime.ports import SIMULATED
+
 from .links import RETRANSMIT_S, LinkState, retry_at
 from .loop import SimLoop
 
@@ -327,6 +329,8 @@ class End(asyncio.Transport):
             return (self.other.host.name, self.other.port)
         if name == "sockname":
             return (self.host.name, self.port)
+        if name == SIMULATED:
+            return True
         return default
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:

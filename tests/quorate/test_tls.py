@@ -98,21 +98,6 @@ def test_certs_make_names_the_extra_that_it_needs(
     assert "quorate[certs]" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(
-    ("host", "secure", "warnings"), [("127.0.0.1", False, 0), ("0.0.0.0", False, 1), ("0.0.0.0", True, 0)]
-)
-def test_a_node_without_tls_warns_once_if_it_listens_beyond_loopback(
-    tmp_path: Path, host: str, secure: bool, warnings: int, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def run() -> None:
-        tls = quorate.TLS(*certs.issue(tmp_path, ["a@127.0.0.1"])[0]) if secure else None
-        async with quorate.Node("a@127.0.0.1", cookie=COOKIE, tls=tls, listen_host=host):
-            pass
-
-    asyncio.run(run())
-    assert caplog.text.count("without TLS") == warnings
-
-
 def test_missing_files_and_options_are_named(tmp_path: Path) -> None:
     cert, _, ca = certs.issue(tmp_path, ["client"])[0]
     with pytest.raises(quorate.ConfigError, match=r"cannot find the key \S*nope.key:"):

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.core import CookieError
+from quorate.core.authentication import handshake
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.handshake import (
     HELLO_BYTES,
@@ -16,6 +17,7 @@ from quorate.core.authentication.handshake import (
     PROOF_BYTES,
     AcceptorHandshake,
     DialerHandshake,
+    Encrypt,
     Event,
     Failed,
     Failure,
@@ -27,6 +29,7 @@ from quorate.core.authentication.handshake import (
     State,
 )
 from quorate.core.authentication.ident import IDENT_LIMIT_BYTES, Ident
+from quorate.core.authentication.route import EXPOSED, PROTECTED, ROUTE_BYTES
 from quorate.core.values.frames import Lane
 
 COOKIE = b"a cookie for tests"
@@ -41,19 +44,23 @@ def ident(name: str, **more: object) -> Ident:
 def dialer(
     cookie: Cookie = COOKIE, nonce: bytes = b"d" * 32, lane: Lane = Lane.CONTROL, **hello: int
 ) -> DialerHandshake:
-    return DialerHandshake(hello=Hello(Role.NODE, lane, nonce, **hello), cookie=cookie, deadline=DEADLINE)
+    machine = DialerHandshake(hello=Hello(Role.NODE, lane, nonce, **hello), cookie=cookie, deadline=DEADLINE)
+    machine.connected(PROTECTED)
+    return machine
 
 
 def acceptor(
     cookie: Cookie = COOKIE, nonce: bytes = b"a" * 32, mine: set[bytes] | None = None
 ) -> AcceptorHandshake:
-    return AcceptorHandshake(
+    machine = AcceptorHandshake(
         nonce=nonce,
         ident=ident("a@h:1"),
         cookie=cookie,
         deadline=DEADLINE,
         reflected=(mine or set()).__contains__,
     )
+    machine.connected(PROTECTED)
+    return machine
 
 
 class Wire:
@@ -100,10 +107,10 @@ def failure(events: list[Event]) -> Failed:
 @pytest.mark.parametrize("lane", list(Lane))
 def test_two_nodes_with_one_cookie_open_and_know_each_other(chunk: int, lane: Lane) -> None:
     wire = Wire(dialer(lane=lane), acceptor(), chunk).run()
-    assert wire.left_events == [Identified(ident("a@h:1")), Opened(2, b"")]
+    assert wire.left_events == [Identified(ident("a@h:1")), Opened(3, b"")]
     assert wire.right_events == [
         Identified(ident("d@h:2", token=b"t" * 16, attempt=3, lost=b"l" * 16)),
-        Opened(2, b""),
+        Opened(3, b""),
     ]
     assert wire.right.peer_hello == Hello(Role.NODE, lane, b"d" * 32)
 
@@ -116,7 +123,7 @@ def test_frames_that_come_with_the_verdict_are_handed_on() -> None:
         last = wire.right.bytes_to_send()
         if not wire.right_events:
             wire.note_left(wire.left.receive(last))
-    assert wire.left.receive(last + b"frames")[-1] == Opened(2, b"frames")
+    assert wire.left.receive(last + b"frames")[-1] == Opened(3, b"frames")
 
 
 def test_another_cookie_is_refused_and_both_sides_know_why() -> None:
@@ -136,7 +143,7 @@ def test_an_acceptor_that_takes_any_proof_does_not_deceive_the_dialer() -> None:
     left = dialer()
     left.bytes_to_send()
     left.receive(Hello(Role.NODE, Lane.CONTROL, b"x" * 32).encode())
-    events = left.receive(b"\0" + b"p" * PROOF_BYTES)
+    events = left.receive(b"\0" + PROTECTED + b"p" * PROOF_BYTES)
     assert failure(events).failure is Failure.WRONG_COOKIE
 
 
@@ -158,7 +165,7 @@ def test_a_proof_sent_back_to_its_maker_is_no_proof() -> None:
     hello = left.bytes_to_send()
     left.receive(hello)
     proof = left.bytes_to_send()
-    assert len(proof) == PROOF_BYTES
+    assert len(proof) == ROUTE_BYTES + PROOF_BYTES
     assert failure(left.receive(b"\0" + proof)).failure is Failure.WRONG_COOKIE
 
 
@@ -187,7 +194,7 @@ def test_an_ident_that_was_changed_on_its_way_is_not_decoded(monkeypatch: pytest
     left.receive(right.bytes_to_send())
     right.receive(left.bytes_to_send())
     answer = bytearray(right.bytes_to_send())
-    answer[1 + PROOF_BYTES + 4 + 6] ^= 1
+    answer[1 + ROUTE_BYTES + PROOF_BYTES + 4 + 6] ^= 1
 
     def decode(data: bytes) -> Ident:
         raise AssertionError(f"decoded {data!r}")
@@ -208,7 +215,7 @@ def test_nothing_of_a_stranger_is_decoded(data: bytes) -> None:
         patch.setattr(Ident, "decode", decode)
         events = right.receive(Hello(Role.NODE, Lane.CONTROL, b"s" * 32).encode() + data)
     assert not right.proven
-    if len(data) >= PROOF_BYTES:
+    if len(data) >= ROUTE_BYTES + PROOF_BYTES:
         assert failure(events).failure is Failure.WRONG_COOKIE
 
 
@@ -228,7 +235,7 @@ def test_garbage_ends_in_a_known_state_whatever_it_is(data: bytes, start: str, s
     assert machine.state in (State.HELLO, State.PROOF, State.FAILED)
     assert (machine.state is State.FAILED) == (len(events) == 1)
     assert all(isinstance(event, Failed) for event in events)
-    assert len(machine.bytes_to_send()) <= HELLO_BYTES + PROOF_BYTES + 1
+    assert len(machine.bytes_to_send()) <= HELLO_BYTES + ROUTE_BYTES + PROOF_BYTES + 1
     failed = machine.expire(DEADLINE) or events
     assert isinstance(failed[-1], Failed)
     assert machine.state is State.FAILED
@@ -242,7 +249,7 @@ def test_garbage_is_known_at_its_first_wrong_byte() -> None:
     assert acceptor().receive(MAGIC[:3]) == []
 
 
-@pytest.mark.parametrize(("low", "high"), [(3, 9), (1, 1)])
+@pytest.mark.parametrize(("low", "high"), [(4, 9), (1, 1)])
 def test_a_peer_of_another_protocol_version_is_refused_and_both_know_the_versions(
     low: int, high: int
 ) -> None:
@@ -258,7 +265,7 @@ def test_a_peer_of_another_protocol_version_is_refused_and_both_know_the_version
 
 def test_a_peer_that_also_speaks_later_versions_is_met_at_ours() -> None:
     wire = Wire(dialer(version_min=1, version_max=9), acceptor()).run()
-    assert wire.right_events[-1] == Opened(2, b"")
+    assert wire.right_events[-1] == Opened(3, b"")
 
 
 @pytest.mark.parametrize(
@@ -357,7 +364,7 @@ def test_two_sides_open_exactly_if_they_share_a_cookie() -> None:
         assert (wire.left.state, wire.right.state) == (expected, expected), (left, right)
 
 
-@pytest.mark.parametrize("position", [0, PROOF_BYTES - 1])
+@pytest.mark.parametrize("position", [ROUTE_BYTES, ROUTE_BYTES + PROOF_BYTES - 1])
 def test_a_proof_of_which_one_half_was_changed_opens_nothing(position: int) -> None:
     left, right = dialer(), acceptor()
     right.receive(left.bytes_to_send())
@@ -371,18 +378,71 @@ def test_a_proof_of_which_one_half_was_changed_opens_nothing(position: int) -> N
 def test_an_impostor_cannot_test_a_guess_without_scrypt() -> None:
     left = dialer()
     theirs = Hello(Role.NODE, Lane.CONTROL, b"x" * 32).encode()
-    signed = b"quorate 2 dialer\0" + left.bytes_to_send() + theirs
+    signed = b"quorate 2 dialer\0" + left.bytes_to_send() + theirs + PROTECTED
     left.receive(theirs)
     proof = left.bytes_to_send()
     key = hashlib.scrypt(COOKIE, salt=b"quorate cookie", n=4096, r=8, p=1, dklen=32)
     assert hmac.digest(COOKIE, signed, "sha256")[:16] not in proof
-    assert hmac.digest(key, signed, "sha256")[:16] * 2 == proof
+    assert hmac.digest(key, signed, "sha256")[:16] * 2 == proof[ROUTE_BYTES:]
+
+
+def proofs(left_route: bytes, right_route: bytes) -> Wire:
+    left, right = dialer(), acceptor()
+    left.connected(left_route)
+    right.connected(right_route)
+    return Wire(left, right).run()
+
+
+@pytest.mark.parametrize("routes", [(EXPOSED, EXPOSED), (EXPOSED, PROTECTED), (PROTECTED, EXPOSED)])
+def test_either_side_gets_encryption_before_any_identity_is_sent(routes: tuple[bytes, bytes]) -> None:
+    wire = proofs(*routes)
+    key = hashlib.scrypt(COOKIE, salt=b"quorate cookie", n=4096, r=8, p=1, dklen=32)
+    hellos = b"QUORUM\0\2\0\3\1\1" + b"d" * 32, b"QUORUM\0\2\0\3\1\1" + b"a" * 32
+
+    def mac(label: bytes, *parts: bytes) -> bytes:
+        return hmac.digest(key, b"quorate 2 " + label + b"\0" + b"".join(hellos + parts), "sha256")
+
+    proof = mac(b"dialer", routes[0])[:16] * 2
+    assert wire.to_right == hellos[0] + routes[0] + proof
+    assert wire.to_left == hellos[1] + b"\0" + routes[1] + mac(b"acceptor", routes[0], proof, routes[1])
+    secret = mac(b"encryption", routes[0], proof, routes[1])
+    assert wire.left_events == [Encrypt(secret, server=True, rest=b"")]
+    assert wire.right_events == [Encrypt(secret, server=False, rest=b"")]
+
+
+@pytest.mark.parametrize(
+    "change", [(EXPOSED, PROTECTED), (b"QUORUM\0\2\0\3", b"QUORUM\0\2\0\2")], ids=["route", "version"]
+)
+@pytest.mark.parametrize("directions", [["forth"], ["back"], ["forth", "back"]])
+def test_a_relay_cannot_force_clear_text(change: tuple[bytes, bytes], directions: list[str]) -> None:
+    left, right = dialer(), acceptor()
+    left.connected(EXPOSED)
+    right.connected(EXPOSED)
+    for direction, sender, receiver in [("forth", left, right), ("back", right, left)] * 3:
+        data = sender.bytes_to_send()
+        assert b"a@h:1" not in data
+        receiver.receive(data.replace(*change, 1) if direction in directions else data)
+    assert not left.proven
+    assert right.state in (State.PROOF, State.ENCRYPTING, State.FAILED)
+
+
+@pytest.mark.parametrize("old", ["dialer", "acceptor"])
+def test_a_peer_of_version_2_is_met_in_clear_text(old: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    left, right = dialer(version_max=2 if old == "dialer" else 3), acceptor()
+    left.connected(EXPOSED)
+    right.connected(EXPOSED)
+    for side, sender, receiver in [("acceptor", left, right), ("dialer", right, left)]:
+        monkeypatch.setattr(handshake, "VERSION_MAX", 2 if side == old else 3)
+        receiver.receive(sender.bytes_to_send())
+    wire = Wire(left, right).run()
+    assert wire.left_events[-1] == wire.right_events[-1] == Opened(2, b"")
 
 
 def test_the_bytes_of_version_2_never_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """If this fails, raise the version. The identity may gain fields, so a fixed one stands in for it."""
     monkeypatch.setattr(Ident, "encode", lambda self: GOLDEN_IDENT)
-    wire = Wire(dialer([OLD, NEW]), acceptor(NEW)).run()
+    monkeypatch.setattr(handshake, "VERSION_MAX", 2)
+    wire = Wire(dialer([OLD, NEW], version_max=2), acceptor(NEW)).run()
     assert wire.left.ident == wire.right.ident == ident("a@h:1")
     size = len(GOLDEN_IDENT).to_bytes(4, "big")
     assert wire.to_right == b"".join(

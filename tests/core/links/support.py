@@ -24,6 +24,7 @@ from quorate.core.authentication.handshake import (
     State,
 )
 from quorate.core.authentication.ident import Ident
+from quorate.core.authentication.route import route_of
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.connection import Connection
@@ -344,6 +345,7 @@ async def raw_lane(
     """Dial one lane and do the handshake. Raises `Refused`."""
     peer = await raw_dial(to)
     machine = DialerHandshake(hello=Hello(role, lane, RealEntropy().token(32)), cookie=cookie, deadline=0.0)
+    machine.connected(route_of(peer.transport, has_tls=False))
     async with asyncio.timeout(PATIENCE_S):
         while machine.state is not State.OPEN:
             peer.write(machine.bytes_to_send())
@@ -369,6 +371,9 @@ async def raw_accept(peer: RawPeer, ident: Ident, *, garbage: bytes = b"") -> Id
     `garbage` is sent directly after this side's identity. Raises `ConnectionError` if the dialer hangs up.
     """
     machine = AcceptorHandshake(nonce=RealEntropy().token(32), ident=ident, cookie=COOKIE, deadline=0.0)
+    machine.connected(
+        route_of(peer.transport, has_tls=peer.transport.get_extra_info("sslcontext") is not None)
+    )
     theirs: Ident | None = None
     async with asyncio.timeout(PATIENCE_S):
         while theirs is None:

@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 
 from quorate.core import CookieMismatch, HandshakeFailed, LinkError, VersionMismatch
+from quorate.core.admin.client import AdminClient
 from quorate.core.authentication.handshake import HELLO_BYTES, Failure, Hello, Refusal, Role
+from quorate.core.authentication.route import ROUTE_BYTES
 from quorate.core.links.config import LinkConfig
 from quorate.core.values.frames import HEADER, Channel, Internal, Lane, encode_frame
 from tests.core.links.support import (
+    COOKIE,
     Knot,
     RawLink,
     Refused,
@@ -73,7 +76,7 @@ def test_a_peer_of_another_protocol_version_is_refused_and_learns_ours() -> None
         knot = Knot(a)
         async with running(knot):
             stranger = await raw_dial(a)
-            stranger.write(Hello(Role.NODE, Lane.CONTROL, b"n" * 32, version_min=3, version_max=4).encode())
+            stranger.write(Hello(Role.NODE, Lane.CONTROL, b"n" * 32, version_min=4, version_max=5).encode())
             assert len(await stranger.until(HELLO_BYTES)) == HELLO_BYTES
             await stranger.until_over()
             assert knot.refused("version") == 1
@@ -95,7 +98,7 @@ def test_a_node_that_dials_another_protocol_version_says_which_two_they_are() ->
                 await until(lambda: knot.problem_with(a) is not None)
                 problem = knot.problem_with(a)
                 assert isinstance(problem, VersionMismatch)
-                assert "versions 7 to 9, this side 2 to 2" in str(problem)
+                assert "versions 7 to 9, this side 2 to 3" in str(problem)
 
     run_on("asyncio", main())
 
@@ -468,10 +471,10 @@ def test_an_acceptor_that_does_not_hold_the_cookie_gets_no_name_out_of_a_dialer(
             async with running(knot):
                 await until(lambda: bool(accepted))
                 accepted[0].write(Hello(Role.NODE, Lane.CONTROL, b"n" * 32).encode())
-                await accepted[0].until(HELLO_BYTES + 32)
-                accepted[0].write(b"\0" + b"p" * 32)
+                await accepted[0].until(HELLO_BYTES + ROUTE_BYTES + 32)
+                accepted[0].write(b"\0" + b"p" * (ROUTE_BYTES + 32))
                 await accepted[0].until_over()
-                assert len(accepted[0].data) == HELLO_BYTES + 32
+                assert len(accepted[0].data) == HELLO_BYTES + ROUTE_BYTES + 32
                 await until(lambda: isinstance(knot.problem_with(a), CookieMismatch))
 
     run_on("asyncio", main())
@@ -499,8 +502,8 @@ def test_a_recorded_link_cannot_be_played_again() -> None:
         tap_port = int(b.rpartition(":")[2])
         server = await asyncio.start_server(tapped, "127.0.0.1", tap_port)
         async with running(knot):
-            lane = await raw_lane(f"x@127.0.0.1:{tap_port}", raw_ident("c@127.0.0.1:1"))
-            await lane.close()
+            async with AdminClient(knot.runtime, f"127.0.0.1:{tap_port}", COOKIE):
+                pass
             await until(lambda: knot.links.open_connections() == 0)
             replay = await raw_dial(a)
             replay.write(b"".join(recorded))
