@@ -1,6 +1,6 @@
 """Finds a checkpoint, a reminder or a retirement whose `await` was forgotten.
 
-Such a call does nothing, and Python only warns of it, so its message would be acknowledged without its effect. An object therefore keeps
+Such a call may do nothing, and Python only warns of it, so its message would be acknowledged without its effect. An object therefore keeps
 these coroutines until they begin. One that has not begun, and that nobody else refers to, can never run: it is *dropped*. One that was
 returned, or given to a task, is not.
 
@@ -38,7 +38,7 @@ class _Call(NamedTuple):
 
     def mistake(self, who: str) -> str:
         return (
-            f"{who} has not awaited self.{self.method}() in {basename(self.file)}:{self.line}, so that call did nothing. "
+            f"{who} has not awaited self.{self.method}() in {basename(self.file)}:{self.line}, so that call may not have worked. "
             f"Write `await self.{self.method}(...)`, in an `async def` method"
         )
 

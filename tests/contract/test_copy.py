@@ -625,6 +625,29 @@ class Tasks(Saves):
         self.start_saving(how)
         return self.add()
 
+    def save_and_assign(self):
+        counts = self.counts + Counter(given=1)
+        self.task = asyncio.create_task(self.checkpoint(dict(counts)))
+        self.counts = counts
+        return self.add()
+
+    async def save_twice_and_fail(self, how):
+        self.add()
+        first = self.start_saving(how)
+        self.add()
+        second = self.start_saving(how)
+        self.add("half")
+        await asyncio.gather(second, first)
+        raise ValueError
+
+    async def add_and_await_task(self):
+        self.add()
+        await self.task
+
+    async def add_and_save_shielded(self):
+        self.add()
+        await asyncio.shield(self.checkpoint())
+
     async def save_shielded(self):
         await asyncio.shield(self.checkpoint({"n": 1}))
         self.add()
@@ -677,7 +700,7 @@ WAYS_TO_SAVE = ["plain", "given", "plain in a task", "given in a task"]
 
 
 @pytest.mark.parametrize("after_s", [0.5, 12])
-@pytest.mark.parametrize("how", WAYS_TO_SAVE)
+@pytest.mark.parametrize("how", ["plain", "given"])
 @on_stage(Tasks)
 async def test_a_checkpoint_that_is_awaited_later_has_the_state_of_its_call(stage, how, after_s):
     await stage.tell("read")
@@ -705,6 +728,38 @@ async def test_a_checkpoint_that_runs_after_its_message_undoes_nothing(stage, ho
         assert await stage.ask("add_around_saving", how) == stage.all_are(2)
         await kill(stage)
     assert await stage.ask("read") == stage.all_are({"n": 2})
+
+
+@on_stage(Tasks)
+async def test_a_given_state_that_nobody_awaits_undoes_no_later_change(stage):
+    await stage.tell("read")
+    with stage.slow_writes(0.2):
+        assert await stage.ask("save_and_assign") == stage.all_are(1)
+        await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
+
+
+@pytest.mark.parametrize("how", ["plain", "given"])
+@on_stage(Tasks)
+async def test_checkpoints_count_in_the_order_of_their_calls(stage, how):
+    await stage.ask("save_twice_and_fail", how)
+    assert await stage.ask("read") == stage.all_are({"n": 2})
+
+
+@on_stage(Tasks)
+async def test_a_message_may_await_the_checkpoint_of_an_earlier_ones_task(stage):
+    await stage.tell("later", "add_and_save", 0.5)
+    await stage.tell("add_and_await_task")
+    assert await stage.ask("read") == stage.all_are({"n": 2})
+
+
+@on_stage(Tasks)
+async def test_a_message_may_await_a_shielded_checkpoint_beside_a_given_one(stage):
+    await stage.tell("later", "save_memory", 0.5)
+    with stage.slow_writes(1):
+        await stage.sim.run_for(0.7)
+        await stage.tell("add_and_save_shielded")
+    assert await stage.ask("read") == stage.all_are({"n": 1})
 
 
 @on_stage(Tasks)
@@ -821,6 +876,19 @@ async def test_reconcile_may_await_its_checkpoint_later(stage, is_given):
     await park_and_go_on(stage, save_meanwhile)
     await heal(stage)
     assert await stage.ask("read") == stage.all_are(MERGED)
+
+
+@on_stage(Merges, Seldom)
+async def test_a_checkpoint_that_reconcile_does_not_await_undoes_nothing(stage):
+    async def save_and_go_on(server):
+        server.task = asyncio.create_task(server.checkpoint(server.hand_over()))
+        server.add("last")
+
+    await park_and_go_on(stage, save_and_go_on)
+    await heal(stage)
+    await stage.tell("read")
+    stage.sim.kill(SECOND)
+    assert await stage.ask("read") == stage.all_are(MERGED | {"last": 1})
 
 
 @on_stage(Merges)

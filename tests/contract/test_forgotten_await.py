@@ -137,7 +137,7 @@ def test_the_message_fails_and_is_undone(kind: Any) -> None:
                 one.call(getattr(kind, method))
         with pytest.raises(quorate.RemoteError, match=CURE):
             next(iter(one.stream(kind.items)))
-        assert one.call(kind.get) == 0
+        assert one.call(kind.get) == (kind is Copied)  # its checkpoints begin at their calls
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -126,7 +126,7 @@ class Run:
     def has_whole_state(self) -> bool:
         return not self.message
 
-    def has_only_started_running_code(self) -> bool:
+    def awaits_running_code(self) -> bool:
         return False
 
     def last_message(self) -> str | None:
@@ -266,13 +266,13 @@ class Run:
     async def _checkpoint(self) -> None:
         changes = self.memory - {HALF, PARKED}
         with suppress(ClaimLost, TooLarge):
-            await self.copy.checkpoint(self.copy.note_call(None))
+            await self.copy.checkpoint(None)()
             assert changes <= self.stored.changes, "a checkpoint returns before its save"
 
     async def _checkpoint_given(self) -> None:
         data = Encoded(self.memory - {HALF} | {"given"})
         with suppress(ClaimLost, OutcomeUnknown):
-            await self.copy.checkpoint_of(self.copy.note_call(data), partial(self.secure, has_merged=False))
+            await self.copy.checkpoint_of(data, partial(self.secure, data, has_merged=False), None)()
             self.memory |= {"given"}
             self.promised |= {"given"}
             self.reached.append(GIVEN)

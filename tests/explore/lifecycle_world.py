@@ -166,7 +166,7 @@ class Process:
             state=EXITING if self.stopping else ALIVE,
             reentrant_calls=int,
             has_whole_state=lambda: not self.busy,
-            has_only_started_running_code=lambda: False,
+            awaits_running_code=lambda: False,
             mailbox=None,
         )
 
@@ -423,7 +423,7 @@ class Life(World):
             assert not home.handed, "a message can begin after hand_over"
             assert "_retire" not in home.tasks, "a message can begin while its state is being deleted"
         try:
-            finish(home.one.checkpoint(FENCE, "state", None, None))
+            finish(home.one.checkpoint(FENCE, "state", None)())
         except ClaimLost:
             if home.void and home.lease_valid and not process.exited:
                 state.reach(NO_SAVE)

@@ -14,6 +14,7 @@ copies are taken as if it had not begun.
 Invariants:
 
 * No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, whose caller may assign that state afterwards.
+* A checkpoint takes its place among the copies when it is called. Only its waiting is left to the code that awaits it.
 * One write is under way at a time, and has the latest copy. So an older state never replaces a newer one.
 * While a merged state is being saved, the copy is the saved one. So a stop then leaves nothing, and two owners never have the same merge.
 """
@@ -33,7 +34,6 @@ from quorate.core import (
     RemoteError,
     SubjectLogger,
     TooLarge,
-    sleep,
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.crash_report import crash
@@ -41,7 +41,7 @@ from quorate.core.servers.screens import Answer, detached
 from quorate.core.values.text import exception_parts
 from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
-from quorate.registry.objects.runtime import CheckpointCall
+from quorate.registry.objects.runtime import Rest
 from quorate.registry.objects.versions import marked
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
@@ -49,7 +49,10 @@ from .lease import Lease
 from .saves import SAVE_S
 
 PATIENCE_S = 10.0  # for which work waits for the end of a message, which may be waiting for that work
-LOOK_S = 0.005  # between two looks of a task whether its message awaits it; asyncio has no event for that
+LOOKS_S = (
+    0.005,
+    0.25,
+)  # between two looks of a task whether a message awaits it; asyncio has no event for that
 CALLER_TURNS = (
     8  # of the loop, until the caller of a checkpoint has gone on, also through `shield` and `gather`
 )
@@ -85,7 +88,6 @@ class Copy:
         "_before_step",
         "_checkpoints",
         "_control",
-        "_epoch",
         "_every_s",
         "_failure",
         "_has_changed",
@@ -140,8 +142,7 @@ class Copy:
         self._is_planned = False  # a visit
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
-        self._checkpoints = 0  # calls of `checkpoint(state)` in progress
-        self._epoch: object = None  # stands for the present copy, if a `CheckpointCall` refers to that
+        self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
         self._writer: asyncio.Task[None] | None = None
@@ -159,7 +160,7 @@ class Copy:
     @property
     def is_busy(self) -> bool:
         """Whether an answer waits, or a write is under way."""
-        return bool(self._uncopied or self._unsaved) or self._writer is not None
+        return bool(self._uncopied or self._unsaved or self._checkpoints) or self._writer is not None
 
     # For the cell
 
@@ -322,7 +323,7 @@ class Copy:
             self.is_stale = False
             if not self._is_dirty:
                 self._note_progress()
-        self._is_halfway, self._epoch = False, None
+        self._is_halfway = False
         self._follow(self.data)
         works = self._tasks > 0 or self._control.cell.reentrant_calls() > 0
         if self._every_s is not None:
@@ -395,8 +396,8 @@ class Copy:
         else:
             waiting.answer.send()
 
-    async def _wait(self, *, needs_save: bool) -> None:
-        """Wait as an answer does. Raises `ClaimLost`."""
+    def _as_answer(self, *, needs_save: bool) -> "asyncio.Future[bool]":
+        """Wait as an answer does, from now on. The result is False if the answer would fail."""
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def end(succeeded: bool, *_: object) -> None:
@@ -404,7 +405,11 @@ class Copy:
                 done.set_result(succeeded)
 
         self._keep(_Waiting(Answer(partial(end, True), partial(end, False)), needs_save))
-        if not await done:
+        return done
+
+    async def _wait(self, *, needs_save: bool) -> None:
+        """Raises `ClaimLost`."""
+        if not await self._as_answer(needs_save=needs_save):
             raise ClaimLost(self._one.term, self._one.fence)
 
     async def before_item[T](self, item: T) -> T:
@@ -423,35 +428,110 @@ class Copy:
             return False
         return self._peek() != (self._before_step or self.data)
 
-    # Saves
+    # Checkpoints
 
     async def save(self) -> bool:
         """Wait until the store has what the running code has changed. Returns False if the state is too large for that.
 
         Raises `ClaimLost`, and as `_take` does.
         """
-        if self.is_over and not self.is_spoilt:
-            return True
+        return await self._save(self._copy_soon(), None)
+
+    def checkpoint(self, merged: int | None) -> Rest:
+        """Begin a `save` that raises `TooLarge` instead. In `reconcile`, which has `merged` a parked state, it ends the merge."""
+        copied = self._copy_soon()
+
+        async def rest() -> None:
+            if not await self._save(copied, merged):
+                raise self._too_large(self.data)
+
+        return rest
+
+    def checkpoint_of(self, data: bytes, write: Callable[[], Awaitable[None]], merged: int | None) -> Rest:
+        """Begin to save a state that the user has given, which becomes the copy. Its rest raises what `write` raises, and `ClaimLost`.
+
+        If it is just the memory, and that has half of another's message, a later copy stands for it.
+        """
+        is_free = self._may_copy(is_whole=self._control.cell.has_whole_state())
+        is_memory = (self.is_merging or not is_free) and data == self._peek()
+        if not (self.is_merging or is_memory):
+            return self._give(data, write)
+        reachable("shards: a checkpoint waits for a message or a merge")
+        copied, meets_merge = self._copy_soon(), self.is_merging
+
+        async def rest() -> None:
+            is_present = is_memory or data == self._peek()
+            has_waited = await self._wait_for_copy(copied, merged, takes=is_present)
+            if merged is not None and self._ends_merge():
+                await self.save_merged(self._read() if is_present else data, merged)
+            elif has_waited and is_present:
+                await self._wait_for_save()
+            elif (meets_merge or self.is_merging) and not (
+                self.is_merging and self._may_copy(is_whole=False)
+            ):
+                raise ClaimLost(self._one.term, self._one.fence)  # it would undo the merge
+            else:
+                await self._give(data, write)()
+
+        return rest
+
+    def _copy_soon(self) -> "asyncio.Future[bool] | None":
+        """Take a copy now if that is possible. Otherwise return the wait for the next one. Raises as `save` does."""
         self._require_unspoilt()
+        if self.is_over:
+            return None
         is_whole = self._control.cell.has_whole_state()
         if self._may_copy(is_whole=is_whole) and not self._checkpoints:
             self._take()
-        elif not self._is_unchanged():
-            if is_whole and not self.is_merging:
-                self._follow(self._peek())  # it waits with a whole state
-            while not await self._is_copied_soon():
-                self._advise_on_wait()
-        await self._wait_for_save()
-        return len(self.data) <= CHECKPOINT_BYTES
-
-    async def _is_copied_soon(self) -> bool:
-        """Wait for the next copy, for at most `PATIENCE_S`. Raises `ClaimLost`."""
+            return None
+        if self._is_unchanged():
+            return None
+        if is_whole and not self.is_merging:
+            self._follow(self._peek())  # it waits with a whole state
         self._is_current, self._is_wanted = False, True
-        with suppress(TimeoutError):
-            async with self._lease.site.lease_time().timeout(PATIENCE_S):
-                await self._wait(needs_save=False)
+        return self._as_answer(needs_save=False)
+
+    async def _save(self, copied: "asyncio.Future[bool] | None", merged: int | None) -> bool:
+        while not await self._wait_for_copy(copied, merged, takes=True):
+            self._advise_on_wait()
+        if merged is not None and self._ends_merge():
+            await self.save_merged(self._read(), merged)
+            return True
+        if not self.is_over or self.is_spoilt:
+            await self._wait_for_save()
+        return self.is_over or len(self.data) <= CHECKPOINT_BYTES
+
+    async def _wait_for_copy(
+        self, copied: "asyncio.Future[bool] | None", merged: int | None, *, takes: bool
+    ) -> bool:
+        """Returns False after `PATIENCE_S`. Raises as `save` does.
+
+        A message that awaits the running code cannot end first, so the checkpoint is then its own: it `takes` the copy, or ends the merge.
+        """
+        waited_s, (shortest_s, longest_s) = 0.0, LOOKS_S
+        while copied is not None and not copied.done():
+            if merged is not None and self._ends_merge():
                 return True
-        return False
+            if (
+                takes
+                and not (self.is_merging or self._checkpoints)
+                and self._control.cell.awaits_running_code()
+            ):
+                self._take()
+            elif waited_s >= PATIENCE_S:
+                return False
+            else:
+                waited_s += (look_s := min(shortest_s + waited_s, longest_s))
+                with suppress(TimeoutError):
+                    async with self._lease.site.lease_time().timeout(look_s):
+                        await asyncio.shield(copied)
+        if copied is not None and not copied.result():
+            raise ClaimLost(self._one.term, self._one.fence)
+        return True
+
+    def _ends_merge(self) -> bool:
+        """Whether the running code is `reconcile` itself, and no task that this has only started."""
+        return self.is_reconciling and self._control.cell.has_whole_state()
 
     async def _wait_for_save(self) -> None:
         self._is_current = True
@@ -466,130 +546,46 @@ class Copy:
             "a message" if request is None else request.method,
         )
 
-    # Checkpoints
-
-    def note_call(self, given: bytes | None) -> CheckpointCall:
-        """The running code calls `checkpoint`, with or without a state."""
-        if self._epoch is None:
-            self._epoch = object()
-        memory = self._peek()
-        return CheckpointCall(
-            memory if given is None else given,
-            is_memory=given in (None, memory),
-            is_own=self._is_message_itself(),
-            epoch=self._epoch,
-        )
-
-    def _is_message_itself(self) -> bool:
-        """Whether the running code is a message other than a merge, or a task that this awaits."""
+    def _give(self, data: bytes, write: Callable[[], Awaitable[None]]) -> Rest:
+        """Write a given state after the earlier ones. From now until then, no copy is taken."""
         cell = self._control.cell
-        return cell.has_whole_state() and cell.last_message() is not None and not self.is_merging
-
-    def _updated(self, call: CheckpointCall) -> CheckpointCall:
-        """A checkpoint of the memory must not undo a copy that has followed its call. So it is then one of the present memory."""
-        if call.epoch is self._epoch or not call.is_memory:
-            return call
-        present = self.note_call(None)
-        return present._replace(data=call.data, is_own=False) if present.data is None else present
-
-    async def wait_for_starter(self, call: CheckpointCall, *, is_patient: bool) -> CheckpointCall:
-        """If the caller is a task of a message that is halfway, wait until that ends, or awaits it and so makes the call its own.
-
-        Unless the caller `is_patient`, it counts as awaited after `PATIENCE_S`.
-        """
-        call = self._updated(call)
-        if call.is_own or not call.is_memory:
-            return call
-        if not self._control.cell.has_only_started_running_code() or self._is_unchanged():
-            return call
-        while not await self._is_awaited_soon():
-            self._advise_on_wait()
-            if not is_patient:
-                return self._updated(call)._replace(is_own=True)
-        return self._updated(call._replace(is_own=self._is_message_itself()))
-
-    async def _is_awaited_soon(self) -> bool:
-        site = self._lease.site
-        with suppress(TimeoutError):
-            async with site.lease_time().timeout(PATIENCE_S):
-                while self._control.cell.has_only_started_running_code():
-                    await sleep(site.clock, LOOK_S)
-                return True
-        return False
-
-    async def checkpoint(self, call: CheckpointCall) -> None:
-        """Save the memory. If the message that has made the call has gone on, save what it had then.
-
-        Raises `ClaimLost`, and as `_take` does.
-        """
-        data = call.data
-        has_gone_on = call.is_own and not (self._is_message_itself() and self._peek() == data)
-        if has_gone_on and data is not None and not (self._checkpoints or self.is_merging):
-            self._require_unspoilt()
-            if len(data) > CHECKPOINT_BYTES:
-                raise self._too_large(data)
-            self._replace(data)
-            self._epoch = None
-            await self._wait_for_save()
-            return
-        await self.wait_for_starter(call._replace(is_own=False), is_patient=True)
-        if not await self.save():
-            raise self._too_large(self.data)
-
-    async def checkpoint_of(self, call: CheckpointCall, write: Callable[[bytes], Awaitable[None]]) -> None:
-        """Have `write` save a state that the user has given, which becomes the copy. Raises what that raises, and `ClaimLost`."""
-        is_whole, is_waiting = self._control.cell.has_whole_state(), self._is_message_itself()
-        meets_half = self.is_merging or not (call.is_own or self._may_copy(is_whole=is_whole))
-        if meets_half and await self._is_saved_later(call):
-            return
-        if self._uncopied and not is_waiting:
+        is_whole = cell.has_whole_state()
+        is_own = is_whole and cell.last_message() is not None and not self.is_merging
+        if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
-        data = self._updated(call).data
-        assert data is not None
-        if is_waiting:
+        if is_own:
             self._follow(data if self.has_work else None)
-        self._checkpoints += 1
-        try:
-            async with self._writing():
-                self._require_unspoilt()
-                await self._write_given(data, write)
-        except BaseException:
-            if is_waiting:  # the copy may lack its changes
+        task = self._lease.site.task(self._write_given(data, write))
+        self._checkpoints += (task,)
+
+        def ended(_: object) -> None:
+            self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
+            if (task.cancelled() or task.result()) and is_own:  # the copy may lack its changes
                 self._before_step, self._is_harmless = None, False
-            raise
-        finally:
-            self._checkpoints -= 1
-            self._epoch = None
             self._renew_after(CALLER_TURNS)
 
-    async def _is_saved_later(self, call: CheckpointCall) -> bool:
-        """A checkpoint meets half of a message or of a merge. If it is just the memory, a later copy stands for it.
+        async def rest() -> None:
+            if error := await task:
+                raise error
 
-        Returns False if it has to be written as it is. Raises `ClaimLost` if it would undo a merge.
-        """
-        meets_merge = self.is_merging
-        if not (call.is_memory or meets_merge):
-            return False
-        reachable("shards: a checkpoint waits for a message or a merge")
-        if (self._is_unchanged() or await self._is_copied_soon()) and call.is_memory:
-            await self._wait_for_save()
-            return True
-        if (meets_merge or self.is_merging) and not (self.is_merging and self._may_copy(is_whole=False)):
-            raise ClaimLost(self._one.term, self._one.fence)
-        return False
+        task.add_done_callback(ended, context=Context())
+        return rest
 
-    async def _write_given(self, data: bytes, write: Callable[[bytes], Awaitable[None]]) -> None:
-        """While the write may have happened, the next owner may begin with it. So it is the copy meanwhile."""
-        before = self.data
-        self._replace(data)
-        try:
-            await write(data)
-        except QuorateError as error:
-            if not isinstance(error, OutcomeUnknown):
-                self.data = before
-            raise
-        self._is_dirty = self.is_stale = False
-        self._note_progress()
+    async def _write_given(self, data: bytes, write: Callable[[], Awaitable[None]]) -> Exception | None:
+        """Returns the error for the caller. While the write may have happened, the next owner may begin with it, so it is the copy."""
+        async with self._writing():
+            before = self.data
+            try:
+                self._require_unspoilt()
+                self._replace(data)
+                await write()
+            except Exception as error:  # noqa: BLE001 -- it is raised where the checkpoint is awaited
+                if isinstance(error, QuorateError) and not isinstance(error, OutcomeUnknown):
+                    self.data = before
+                return error
+            self._is_dirty = self.is_stale = False
+            self._note_progress()
+            return None
 
     def _renew_after(self, turns: int) -> None:
         if turns:
@@ -675,7 +671,9 @@ class Copy:
         """
         self.is_merging, self._is_current = True, False
         try:
-            async with self._writing():  # the callers of earlier checkpoints have gone on
+            if self._checkpoints:
+                await asyncio.wait(self._checkpoints)  # and so for their callers to go on
+            async with self._writing():
                 self._require_unspoilt()
                 self._take()
             await self.settle()
@@ -696,10 +694,6 @@ class Copy:
                 await self.save_merged(self._read(), fence)
         finally:
             self.is_merging = self.is_reconciling = False
-
-    async def end_merge(self, call: CheckpointCall, fence: int) -> None:
-        """A checkpoint of `reconcile`. One of the memory has all that is merged by now."""
-        await self.save_merged(self._read() if call.is_memory or call.data is None else call.data, fence)
 
     async def save_merged(self, data: bytes, fence: int) -> None:
         """End a merge with its save, also from inside `reconcile`. Raises `ClaimLost`.
@@ -746,6 +740,8 @@ class Copy:
 
     async def settle(self) -> None:
         """No message is in progress, and none will begin. Wait until no answer waits, and no write is under way."""
+        if self._checkpoints:
+            await asyncio.wait(self._checkpoints)
         if self._uncopied and not self.is_merging:
             self.renew(True)
         while self._writer is not None:
