@@ -5,6 +5,7 @@ curl --data-binary @photo.jpg 127.0.0.1:8000/thumbnail -o small.jpg
 """
 
 from io import BytesIO
+from pathlib import Path
 
 from fastapi import FastAPI, HTTPException, Request, Response
 from PIL import Image, ImageOps
@@ -29,7 +30,9 @@ def make_thumbnail(data: bytes, side: int) -> bytes | None:  # a plain `def` may
 images = quorate.Pool(
     "images", quorate.pools.Subprocess("thumbnails:lifespan"), max=2, idle_s=5, max_waiting=8
 )
-lifespan = quorate.asgi.lifespan(exports=[images, make_thumbnail], store="sqlite://quorate.db")
+lifespan = quorate.asgi.lifespan(
+    exports=[images, make_thumbnail], store=Path(__file__).with_name("quorate.db")
+)
 app = FastAPI(lifespan=lifespan)
 
 

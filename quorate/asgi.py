@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from .configuration.options import MAKES_NODE, NodeOptions
 from .core import ConfigError
-from .node import Node, checked_options, warn_if_alone
+from .node import Node, checked_options, for_worker
 
 if TYPE_CHECKING:
     from .shared_metrics import SharedMetrics
@@ -73,11 +73,10 @@ def lifespan(
 
     @asynccontextmanager
     async def run(app: Any) -> AsyncIterator[State]:
-        node = create()
+        node = for_worker(create())
         await node.open()  # not `async with`, whose drain would outlast `drain_s` after a forced exit
         try:
             async with nullcontext() if metrics is None else metrics.publishing(node):
-                warn_if_alone(node)
                 if ready_s != 0:
                     await node.ready(timeout_s=ready_s)
                 with _in_state_of(app, node):

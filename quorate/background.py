@@ -1,6 +1,6 @@
 """A node in a thread of its own, for programs without an event loop: Django, Flask, Celery and scripts.
 
-    cluster = quorate.start(exports=[poll, Cart], store="sqlite://quorate.db")
+    cluster = quorate.start(exports=[poll, Cart], store="sqlite:///var/lib/app/quorate.db")
     cluster.entity(Cart, "ada").call(Cart.add, "tea")
 
 A `NodeThread` is one node in one process. A `BackgroundNode` survives forks: it has a `NodeThread` for each process that uses it.
@@ -35,7 +35,7 @@ from .configuration.client import client_options
 from .configuration.options import MAKES_NODE, NodeOptions, require_seconds
 from .loop_thread import Latch, LoopThread
 from .monitoring.health import Health
-from .node import Node, checked_options, warn_if_alone
+from .node import Node, checked_options, for_worker
 from .pools.orders import VARIABLE as RUNNER_VARIABLE
 
 log = logging.getLogger("quorate.node")
@@ -100,7 +100,6 @@ class NodeThread:
     async def _serve(self) -> None:
         try:
             await self.node.open()
-            warn_if_alone(self.node)
             self.opened.set()
             raise await self.node.failed()
         except Exception as error:
@@ -265,7 +264,7 @@ class BackgroundNode(SyncClient):
                 return
             launchers.require_real_threads()
             launchers.require_safe_threads()
-            node = Node(**self._arguments())
+            node = for_worker(Node(**self._arguments()))
             launchers.require_handover(
                 [name for name, kind in node.exports.servers().items() if description_of(kind).keeps_changes]
             )
@@ -425,7 +424,7 @@ def _caller(options: NodeOptions) -> Node:
     if node.alone or options.get("store") == "memory":
         raise ConfigError(
             "this process runs no singletons, and cannot reach a store in the memory of another one, so nothing was sent. "
-            'Pass a database to quorate.start(), such as store="sqlite://quorate.db"'
+            'Pass a database to quorate.start(), such as store="sqlite:///var/lib/app/quorate.db"'
         )
     return node
 

@@ -91,7 +91,7 @@ class Development:
         if setup.database is None and (setup.joins or setup.engine not in ("raft", "memory")):
             raise ConfigError(
                 f"{mode} cannot keep a session with other voters, PySyncObj or etcd while a breakpoint stops the node. Turn it "
-                'off, or develop with store="sqlite://quorate.db", with PostgreSQL, or with one node without voters and cluster'
+                'off, or develop with store="sqlite:///var/lib/app/quorate.db", with PostgreSQL, or with one node without voters and cluster'
             )
         lifetime_s, drift = timing.busy_ttl_s, timing.drift + (1 - timing.drift) / 3
         own = replace(

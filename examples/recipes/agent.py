@@ -75,10 +75,11 @@ import os
 import sys
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import quorate
 
-STORE = "sqlite://quorate.db"
+STORE = Path(__file__).with_name("quorate.db")
 
 
 async def call_tool(step: str, key: str) -> str:

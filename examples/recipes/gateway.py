@@ -61,6 +61,7 @@ import asyncio
 import sys
 from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 
 import quorate
 
@@ -98,7 +99,7 @@ async def serve(node: quorate.Node, reader: asyncio.StreamReader, writer: asynci
 
 
 async def main(action: str, argument: str) -> None:
-    async with quorate.Node(store="sqlite://quorate.db") as node:
+    async with quorate.Node(store=Path(__file__).with_name("quorate.db")) as node:
         await node.ready()
         if action == "serve":
             with closing(await asyncio.start_server(partial(serve, node), "127.0.0.1", int(argument))):

@@ -46,6 +46,7 @@ Limits:
 import asyncio
 import os
 from contextlib import suppress
+from pathlib import Path
 
 import quorate
 
@@ -71,7 +72,7 @@ async def lead(node: quorate.Node) -> None:
 
 
 async def main() -> None:
-    async with quorate.Node(store="sqlite://quorate.db") as node:
+    async with quorate.Node(store=Path(__file__).with_name("quorate.db")) as node:
         await node.ready()
         await bill(node)
         await lead(node)

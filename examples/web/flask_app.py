@@ -8,6 +8,7 @@ For several machines, set DATABASE_URL to that of a PostgreSQL database.
 import os
 import time
 from datetime import datetime
+from pathlib import Path
 
 from flask import Flask
 
@@ -34,4 +35,6 @@ def index() -> str:
     return f"Hello from worker {os.getpid()}\n"
 
 
-quorate.start(exports=[poll, report], store=os.environ.get("DATABASE_URL", "sqlite://quorate.db"))
+quorate.start(
+    exports=[poll, report], store=os.environ.get("DATABASE_URL", Path(__file__).with_name("quorate.db"))
+)

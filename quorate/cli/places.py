@@ -162,7 +162,7 @@ def _server_at(text: str) -> "_Etcd | _Database | None":
     if "://" in text:
         raise ConfigError(
             f"{only_scheme(text)} is neither a directory nor an address such as postgresql://db/app, "
-            "sqlite://quorate.db or etcd://10.0.0.1:2379/name"
+            "sqlite:///var/lib/app/quorate.db or etcd://10.0.0.1:2379/name"
         )
     return None
 

@@ -28,7 +28,7 @@ async def runner_options(
     if not setup.shared:
         raise ConfigError(
             "the application's node keeps its store in memory, so no runner can join it. Give it a database, such as "
-            'store="sqlite://quorate.db", or a data directory'
+            'store="sqlite:///var/lib/app/quorate.db", or a data directory'
         )
     voter = [settings.name] if setup.keeps_log else []
     cluster = [] if setup.external else [*dict.fromkeys([*orders.cluster, *settings.contacts, *voter])]

@@ -18,7 +18,7 @@ class Pool:
     """Nodes that are started when there is work for them, and exit when there is none. Put it into the `exports` of a `Node`.
 
         images = quorate.Pool("images", quorate.pools.Subprocess("app:node"), max=2)
-        node = quorate.Node(store="sqlite://quorate.db", exports=[images, make_thumbnail])
+        node = quorate.Node(store="sqlite:///var/lib/app/quorate.db", exports=[images, make_thumbnail])
 
         small = await node.pool(images).run(make_thumbnail, data)
 

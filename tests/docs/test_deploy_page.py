@@ -18,7 +18,7 @@ from .pages import DOCS, matches, save_program, shell
 def test_the_web_application_is_ready_and_keeps_its_ledger_across_a_restart(tmp_path: Path) -> None:
     save_program((DOCS / "tutorial.md").read_text(), "ledger.py", tmp_path)
     save_program((DOCS / "deploy.md").read_text(), "web.py", tmp_path)
-    command = "QUORATE_STORE=sqlite://quorate.db exec uvicorn web:app --port 0"
+    command = "QUORATE_STORE=sqlite://$PWD/quorate.db exec uvicorn web:app --port 0"
     http = build_opener(ProxyHandler({}))
     for balance in (5, 10):
         with shell(command, tmp_path) as server:
@@ -36,7 +36,7 @@ def test_the_web_application_is_ready_and_keeps_its_ledger_across_a_restart(tmp_
 def test_the_worker_stops_cleanly_at_sigterm(tmp_path: Path) -> None:
     save_program((DOCS / "tutorial.md").read_text(), "ledger.py", tmp_path)
     save_program((DOCS / "deploy.md").read_text(), "worker.py", tmp_path)
-    with shell("QUORATE_STORE=sqlite://quorate.db exec python worker.py", tmp_path) as worker:
+    with shell("QUORATE_STORE=sqlite://$PWD/quorate.db exec python worker.py", tmp_path) as worker:
         next(matches(worker, "^ready"))
         worker.send_signal(signal.SIGTERM)
         assert "Traceback" not in worker.communicate(timeout=60)[0]

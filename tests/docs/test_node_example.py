@@ -10,7 +10,4 @@ from .pages import run
 def test_the_example_of_node_runs(tmp_path: Path) -> None:
     example, _ = node_docstring()
     (tmp_path / "example.py").write_text(example)
-    code, output = run("python example.py", tmp_path)
-    warning, greeting = output.splitlines()
-    assert (code, greeting) == (0, "hello, world") and warning.startswith("created a new, empty cluster")
     assert run("python example.py", tmp_path) == (0, "hello, world\n")

@@ -25,7 +25,7 @@ COPY = """
     from quorate.cli import main
     from quorate.core.runtime import guard
     guard.__file__ = os.path.abspath("planted_guard.py")
-    while main(["once", "work", "--store", "sqlite://quorate.db", "--", sys.executable, "work.py"]) in (3, 75):
+    while main(["once", "work", "--store", "sqlite://" + os.path.abspath("quorate.db"), "--", sys.executable, "work.py"]) in (3, 75):
         pass
 """
 WORK = "from tools import *; hold(); say('runs'); wait()"

@@ -27,7 +27,7 @@ from quorate.loop import run_command
 
 OWNERS = (subprocess.Popen, unittest.TestCase, threading.Thread, BaseDatabaseWrapper, CursorWrapper, os, sys)
 EVENTS = (request_started, connection_created, signals.worker_ready, signals.worker_process_shutdown)
-STORE = {"store": "sqlite://store.db", "preset": "wan"}
+STORE = {"store": f"sqlite://{os.getcwd()}/store.db", "preset": "wan"}
 LOOPS_OWN = ("asyncio", "uvloop", "ThreadPoolExecutor")  # the threads of its executor
 
 

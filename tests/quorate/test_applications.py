@@ -84,7 +84,9 @@ class Job(quorate.Singleton[int]):
 
 
 def alone(name: str, applications: list[quorate.Application]) -> quorate.Node:
-    return quorate.Node(name, cookie="a cookie for tests", applications=applications, exports=[Job])
+    return quorate.Node(
+        name, cookie="a cookie for tests", store="memory", applications=applications, exports=[Job]
+    )
 
 
 async def a_name() -> str:

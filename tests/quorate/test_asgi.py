@@ -60,7 +60,7 @@ class WithDatabase:
 
 
 def alone() -> quorate.Node:
-    return quorate.Node("web@127.0.0.1", cookie="a cookie for tests", preset="local")
+    return quorate.Node("web@127.0.0.1", cookie="a cookie for tests", store="memory", preset="local")
 
 
 def test_an_asgi_application_lives_with_its_node(tmp_path: Path) -> None:

@@ -146,18 +146,6 @@ def test_a_site_joins_when_its_database_is_back() -> None:
         asyncio.run(serve())
 
 
-@pytest.mark.parametrize(("more", "warnings"), [({}, 2), ({"cluster": []}, 2), ({"store": "memory"}, 0)])
-def test_a_lone_node_warns(more: dict[str, Any], warnings: int, caplog: pytest.LogCaptureFixture) -> None:
-    async def serve() -> None:
-        async with lifespan(lambda: quorate.Node("web@127.0.0.1", cookie=COOKIE, **more))(None):
-            pass
-
-    run(serve())
-    with quorate.start(name="web@127.0.0.1", cookie=COOKIE, **more) as cluster:
-        cluster.ready()
-    assert caplog.text.count('each worker will be "the only one"') == warnings
-
-
 @pytest.mark.long
 def test_a_renamed_class_is_reported_until_it_has_its_former_name(
     store: str, capsys: pytest.CaptureFixture[str]

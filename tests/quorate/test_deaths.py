@@ -150,13 +150,17 @@ def test_the_lease_applies_while_work_may_outlive_the_node(url, start, tmp_path,
 
 
 @pytest.mark.parametrize("store", ["raft", "sqlite", "postgresql"])
-def test_a_node_without_quick_takeover_leaves_no_proof_but_is_a_witness(request, start, store):
+def test_a_node_without_quick_takeover_leaves_no_proof_but_is_a_witness(request, start, store, tmp_path):
     if store == "raft":
         voter = f"v@127.0.0.1:{run(free_port())}"
         start("voter", name=voter, cookie=COOKIE, data_dir="v")
         options = {"name": "m@127.0.0.1", "cluster": [voter], "cookie": COOKIE}
     else:
-        options = {"store": "sqlite://quorate.db" if store == "sqlite" else request.getfixturevalue("url")}
+        options = {
+            "store": f"sqlite://{tmp_path}/quorate.db"
+            if store == "sqlite"
+            else request.getfixturevalue("url")
+        }
     witness, slow = (start(one, quick_takeover=False, **options) for one in ("witness", "slow"))
     kill(slow)
     kill(start("plain", **options))

@@ -52,9 +52,9 @@ def test_the_variable_is_not_for_clients_runners_or_simulations(monkeypatch, tmp
 @pytest.mark.parametrize(
     ("options", "cure"),
     [
-        ({"voters": [A, B, C], "data_dir": "never made"}, "sqlite://quorate.db"),
-        ({"cluster": [B]}, "sqlite://quorate.db"),
-        ({"store": "etcd://127.0.0.1:2379/app"}, "sqlite://quorate.db"),
+        ({"voters": [A, B, C], "data_dir": "never made"}, "sqlite:///var/lib/app/quorate.db"),
+        ({"cluster": [B]}, "sqlite:///var/lib/app/quorate.db"),
+        ({"store": "etcd://127.0.0.1:2379/app"}, "sqlite:///var/lib/app/quorate.db"),
         ({"runtime": real_runtime()}, "cannot be used with runtime="),
         ({"dev": "0"}, "must be True, False or None"),
     ],

@@ -19,7 +19,7 @@ from tests.support import run
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="only root can play both users")]
 
 USER = 65534
-SQLITE = {"store": "sqlite://q.db"}
+SQLITE = {"store": "sqlite://~/q.db"}
 SERVICE = """
 import os, tempfile, quorate
 

@@ -96,15 +96,15 @@ def test_start_passes_them_on(tmp_path):
 
 
 DJANGO = """
-import django
+import django, pathlib
 from django.conf import settings
-settings.configure(INSTALLED_APPS=["quorate.django"], QUORATE={"store": "sqlite://q.db", "topology": "none", "owns": True, **%r})
+settings.configure(INSTALLED_APPS=["quorate.django"], QUORATE={"store": pathlib.Path.cwd() / "q.db", "topology": "none", "owns": True, **%r})
 django.setup()
 from quorate.django import cluster
 cluster.ready()
 import quorate
 async def terms():
-    async with quorate.Node(store="sqlite://q.db", topology="none") as node:
+    async with quorate.Node(store=pathlib.Path.cwd() / "q.db", topology="none") as node:
         await node.ready()
         print((await node.store.sessions())[0].terms)
 quorate.run(terms())

@@ -21,7 +21,7 @@ from .node_in_thread import free_port
 PATIENCE_S = 60.0
 APP = """
 import asyncio, os, signal, sys, threading
-import quorate
+import pathlib, quorate
 
 def say(*words):
     os.write(1, (" ".join(map(str, words)) + "\\n").encode())
@@ -34,7 +34,7 @@ class Place(quorate.Singleton[None], name="place"):
     async def terminate(self, reason):
         await asyncio.to_thread(say, "handed over" if reason == "saved" else f"ended: {reason}")
 
-cluster = quorate.start(exports=[Place], store="sqlite://quorate.db", preset="wan")
+cluster = quorate.start(exports=[Place], store=pathlib.Path.cwd() / "quorate.db", preset="wan")
 place = cluster.entity(Place, "one").within(60)
 """
 
@@ -158,7 +158,7 @@ for _ in range(2):
         else:
             where = f"store={stack.enter_context(servers.postgres(stack.enter_context(servers.folder())))!r}"
         (tmp_path / "app.py").write_text(
-            APP.replace('store="sqlite://quorate.db", preset="wan"', where) + main
+            APP.replace('store=pathlib.Path.cwd() / "quorate.db", preset="wan"', where) + main
         )
         script = stack.enter_context(running("python app.py", tmp_path))
         assert script.says(r"child (\d+)", 2) == [str(script.process.pid)] * 2
@@ -264,9 +264,7 @@ def test_the_django_example_runs_its_job_and_counts_in_each_worker(tmp_path: Pat
 @pytest.mark.long
 def test_a_node_closes_in_a_process_without_a_standard_input(tmp_path: Path) -> None:
     """Celery's embedded beat is such a process."""
-    script = (
-        "import os, quorate\nos.close(0)\nwith quorate.start(store='sqlite://q.db') as node: node.ready()"
-    )
+    script = "import os, quorate\nos.close(0)\nwith quorate.start(store=f'sqlite://{os.getcwd()}/q.db') as node: node.ready()"
     (tmp_path / "app.py").write_text(script)
     with running("python app.py", tmp_path) as program:
         assert program.process.wait(PATIENCE_S) == 0

@@ -187,7 +187,9 @@ def test_names_are_labels_only_on_request_and_never_in_a_scrape_on_the_loop(
         return {name: value for name, value in scraped(collector).items() if name.startswith("singleton_")}
 
     async def main() -> None:
-        async with quorate.Node("a@127.0.0.1", cookie=COOKIE, exports=[Fragile, Broken]) as one:
+        async with quorate.Node(
+            "a@127.0.0.1", cookie=COOKIE, store="memory", exports=[Fragile, Broken]
+        ) as one:
             await one.ready()
             expected: dict[str, float] = {}
             for name in ("a", "b", ("c", 1)):

@@ -287,7 +287,7 @@ def test_a_node_with_a_new_data_directory_votes_again_and_repeats_no_creation(tm
 def test_a_command_line_client_is_told_where_a_name_is(tmp_path: Path) -> None:
     async def main() -> None:
         (a,) = await names("a")
-        async with quorate.Node(a, cookie="a cookie for tests", exports=[Counter]) as one:
+        async with quorate.Node(a, cookie="a cookie for tests", store="memory", exports=[Counter]) as one:
             ref = await one.start(Counter)
             claim = await one.registry.register(
                 "jobs/daily", ref, metadata={"zone": ("eu", 1), "of": ref.pid}
@@ -352,7 +352,7 @@ def test_a_command_line_client_can_pin_and_unpin_a_singleton_and_drain_a_node_of
 ) -> None:
     async def main() -> None:
         (a,) = await names("a")
-        async with quorate.Node(a, cookie="a cookie for tests", exports=[Counter]) as one:
+        async with quorate.Node(a, cookie="a cookie for tests", store="memory", exports=[Counter]) as one:
             await (await one.singleton(quorate.Name(Counter, "counter"))).call(Counter.incr)
 
             def pin() -> str | None:

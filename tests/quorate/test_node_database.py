@@ -98,14 +98,6 @@ def test_the_watchdog_closes_the_session_in_postgresql(monkeypatch: pytest.Monke
         asyncio.run(asyncio.wait_for(main(url.replace("test@", "")), 180))
 
 
-def test_a_node_with_a_name_ignores_the_variable_and_says_so(
-    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setenv("QUORATE_STORE", url)
-    assert Node("a@127.0.0.1", cookie=COOKIE).alone
-    assert "ignores QUORATE_STORE" in caplog.text
-
-
 def test_an_empty_variable_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("QUORATE_STORE", "")
     with pytest.raises(ConfigError, match="QUORATE_STORE is empty"):
@@ -117,12 +109,12 @@ def test_an_empty_variable_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ({}, "needs a store"),
         ({"store": " "}, "store is empty"),
-        ({"store": Path("quorate.db")}, "must be a str"),
+        ({"store": 5}, "must be a str"),
         ({"store": "raft"}, "needs a name"),
         ({"store": "mysql://me:secret@127.0.0.1/app"}, "unknown store .* postgresql://"),
-        ({"store": "sqlite://q.db", "data_dir": "data"}, "needs a name"),
-        ({"store": "sqlite://q.db", "states": "voters"}, "needs the store raft"),
-        ({"store": "sqlite://q.db", "topology": "none", "seeds": ["127.0.0.1:1"]}, "has no links"),
+        ({"store": "sqlite:///srv/q.db", "data_dir": "data"}, "needs a name"),
+        ({"store": "sqlite:///srv/q.db", "states": "voters"}, "needs the store raft"),
+        ({"store": "sqlite:///srv/q.db", "topology": "none", "seeds": ["127.0.0.1:1"]}, "has no links"),
         (
             {"name": "a@127.0.0.1", "store": "postgresql://me:secret@127.0.0.1/app", "voters": 3},
             "built-in store",

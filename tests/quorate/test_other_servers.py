@@ -117,7 +117,8 @@ def test_under_gevent_an_owner_is_refused_with_the_cure(tmp_path, command):
         PATCH
         + APP.replace("preset=", "owns=False, preset=")
         + "say('started'); place.call(Place.process_id)",
-        PATCH + "import quorate; print('started')\nwith quorate.connect(store='sqlite://q.db'): pass",
+        PATCH
+        + "import quorate; print('started')\nwith quorate.connect(store='sqlite:///nowhere/q.db'): pass",
         APP + "place.call(Place.process_id); say('started')\n" + PATCH + "place.call(Place.process_id)",
     ],
     ids=["caller", "client", "patched later"],
@@ -285,7 +286,7 @@ import os, threading, quorate
 
 def application(environ, respond):
     for _ in range(2):
-        with quorate.connect(store="sqlite://q.db"):
+        with quorate.connect(store="sqlite://" + os.path.abspath("q.db")):
             pass
     respond("200 OK", [])
     return [f"{os.getpid()} connected".encode()]
@@ -302,7 +303,7 @@ def application(environ, respond):
 
 def test_uwsgi_runs_a_blocking_job_without_a_request_also_after_a_reload(tmp_path):
     job = "import os, quorate\n@quorate.every(0.5)\ndef job(own): print('runs with', own.fence, flush=True)\n"
-    start = "quorate.start(exports=[job], store='sqlite://q.db', preset='wan'); application = print"
+    start = "quorate.start(exports=[job], store='sqlite://' + os.path.abspath('q.db'), preset='wan'); application = print"
     (tmp_path / "app.py").write_text(job + start)
     command = uwsgi(run(free_port()), "--master --touch-workers-reload app.py")
     with running(command, tmp_path) as server:

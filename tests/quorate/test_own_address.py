@@ -14,7 +14,7 @@ from tests.support import run
         ({"store": "postgresql:///app?host=/cloudsql/a:b:c"}, True),
         ({"store": "postgresql://localhost/app", "listen_host": "127.0.0.1"}, False),
         ({"store": "postgresql://localhost/app", "topology": "none"}, False),
-        ({"store": "sqlite://quorate.db"}, False),
+        ({"store": "sqlite:///srv/quorate.db"}, False),
     ],
 )
 @pytest.mark.parametrize("in_pod", [True, False])

@@ -68,7 +68,7 @@ def cluster(capsys, monkeypatch):
         if options:
             options["voters"] = [address]
         async with quorate.Node(
-            address, cookie=COOKIE, exports=[Box, Ledger], tune_gc=False, **options
+            address, cookie=COOKIE, exports=[Box, Ledger], tune_gc=False, **options or {"store": "memory"}
         ) as node:
             for name in names:
                 await (await node.singleton(Name(Box, name))).call(Box.ping)

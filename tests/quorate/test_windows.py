@@ -54,7 +54,7 @@ contexts = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
 contexts[0].verify_mode = ssl.CERT_REQUIRED
 """
 STARTS = """
-with quorate.start(store="sqlite://q.db") as cluster:
+with quorate.start(store="sqlite://~/q.db") as cluster:
     cluster.ready(timeout_s=60)
 """
 BLOCKS = """
@@ -147,7 +147,10 @@ def test_the_example_of_the_readme_runs(windows, tmp_path):
 
 @pytest.mark.parametrize(
     "arguments",
-    ["store='sqlite://q.db', states='sqlite://s.db'", "'a@127.0.0.1:{}', data_dir='data', states='voters'"],
+    [
+        "store='sqlite://~/q.db', states='sqlite://~/s.db'",
+        "'a@127.0.0.1:{}', data_dir='data', states='voters'",
+    ],
 )
 def test_states_outlast_their_node(windows, arguments):
     said, code = ended(windows(COUNTER.format(arguments.format(free_port())) + STARTS))
@@ -172,7 +175,7 @@ def test_a_sandbox_restarts_a_blocking_loop(windows, tmp_path):
 )
 def test_only_development_mode_starts_without_a_blocking_loop(windows, tmp_path, dev, counts, words):
     (tmp_path / "blocks.py").write_text(BLOCKS)
-    program = COUNTER.format(f"store='sqlite://q.db', dev={dev}").replace("[Counter]", "[Counter, poll]")
+    program = COUNTER.format(f"store='sqlite://~/q.db', dev={dev}").replace("[Counter]", "[Counter, poll]")
     said, _ = ended(windows("from blocks import poll" + program))
     assert re.findall(r"^\d$", said, re.MULTILINE) == counts, said
     assert words in said
@@ -199,12 +202,12 @@ def test_a_url_may_begin_with_a_drive(windows):
 @pytest.mark.parametrize(
     "code",
     [
-        pytest.param("quorate.Node(store='sqlite://q.db', watchdog=True)", id="watchdog"),
-        pytest.param(command("once backup --store sqlite://q.db -- true"), id="once"),
+        pytest.param("quorate.Node(store='sqlite://~/q.db', watchdog=True)", id="watchdog"),
+        pytest.param(command("once backup --store sqlite://~/q.db -- true"), id="once"),
         pytest.param(command("jepsen run"), id="real runs"),
         pytest.param(command("demo"), id="demo"),
         pytest.param(command("ui --demo"), id="demo of the page"),
-        pytest.param(CONTEXTS + COUNTER.format("store='sqlite://q.db', tls=contexts"), id="TLS"),
+        pytest.param(CONTEXTS + COUNTER.format("store='sqlite://~/q.db', tls=contexts"), id="TLS"),
     ],
 )
 def test_what_cannot_work_says_so(windows, code):

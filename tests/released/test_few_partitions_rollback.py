@@ -12,7 +12,7 @@ pytestmark = pytest.mark.long
 SIXTH, SEVENTH = "7c7612ce", "c604209c"
 OPERATOR = """
 import sys
-import quorate
+import os, quorate
 
 class Room(quorate.Singleton[int], name="room"):
     partitioned = 64
@@ -26,7 +26,7 @@ class Room(quorate.Singleton[int], name="room"):
         return self.visits
 
 async def main(*orders):
-    async with quorate.Node(store="sqlite://quorate.db", topology="none", preset="wan", exports=[Room]) as node:
+    async with quorate.Node(store="sqlite://" + os.path.abspath("quorate.db"), topology="none", preset="wan", exports=[Room]) as node:
         await node.ready()
         for order, key in map(str.split, orders):
             try:
@@ -62,7 +62,7 @@ def test_a_removal_by_the_sixth_release_is_completed(tmp_path, tmp_path_factory)
 SENDER = """
 import asyncio, sys
 from dataclasses import dataclass, field
-import quorate
+import os, quorate
 
 ALL_PINNED = asyncio.Event()
 
@@ -96,7 +96,7 @@ class Writer(quorate.Durable[Kept], name="writer"):
         return await self.state.board.call(Board.read)
 
 async def main(order):
-    async with quorate.Node(store="sqlite://quorate.db", topology="none", preset="wan", exports=[Board, Writer]) as node:
+    async with quorate.Node(store="sqlite://" + os.path.abspath("quorate.db"), topology="none", preset="wan", exports=[Board, Writer]) as node:
         await node.ready()
         writer = node.entity(Writer, "w").within(60)
         if order == "create":

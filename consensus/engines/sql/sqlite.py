@@ -18,7 +18,7 @@ from quorate.consensus.store import SessionInfo
 
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
 from .sqlite_connection import RESTART, SqliteConnection
-from .sqlite_place import warn_of_relative_path, warn_of_reloader, why_not_local, why_not_private
+from .sqlite_place import warn_of_reloader, why_not_local, why_not_private
 from .state_tables import COLUMN, NAMES, StateTables
 
 if TYPE_CHECKING:
@@ -62,7 +62,6 @@ class SqliteLog:
 
     def __init__(self, path: str | Path) -> None:
         self._path = Path(path).expanduser().resolve()
-        self._is_relative = not Path(path).expanduser().is_absolute()
         self.where = f"sqlite://{self._path}"
         self.locks = LockFiles(Path(f"{self._path}-nodes"), shared=True)
         self._log = SqliteConnection(
@@ -99,8 +98,6 @@ class SqliteLog:
             self.cookie_exposure = why_not_private(self._path)
             found, has_column = Identity(cluster, cookie), bool(database.execute(HAS_COLUMN).fetchall())
             self.state_tables.opened(self.where, has_column=has_column, is_founder=found == proposed)
-            if self._is_relative and not exists and found == proposed:
-                warn_of_relative_path(self._path)
             return found
 
         self._founds = proposed is not None

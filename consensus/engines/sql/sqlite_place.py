@@ -62,15 +62,6 @@ def why_not_private(path: Path) -> str:
     return f"other users can read the file. Run `chmod 600 {shlex.join(exposed)}`" if exposed else ""
 
 
-def warn_of_relative_path(path: Path) -> None:
-    """Call this for a new cluster. Nothing shows whether its nodes have meant to join one in another directory."""
-    log.warning(
-        "created a new, empty cluster in %s. Its path was relative, so processes that start in another directory form "
-        "another cluster, and run the same singletons. Outside development, give all of them one absolute path",
-        path,
-    )
-
-
 def warn_of_reloader(path: Path) -> None:
     """Other servers watch only source files, but Granian watches all files under the working directory."""
     if "granian" not in sys.modules:

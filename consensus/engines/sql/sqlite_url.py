@@ -18,7 +18,7 @@ _URL = re.compile(r"sqlite3?(\+\w+)?://([^?]*)\??(.*)", re.IGNORECASE | re.DOTAL
 _LOGIN = re.compile(
     r"(?<!^file)://|(?<!^file)(?<!^\w)(?<!^/\w):.*@|[;,&\s](pass|password|pwd)=", re.IGNORECASE
 )
-_EXAMPLES = "sqlite://quorate.db, or sqlite:///var/lib/app/quorate.db"
+_EXAMPLE = "sqlite:///var/lib/app/quorate.db"
 # These tune another client's connections.
 _IGNORED = ("_busy_timeout", "cache", "check_same_thread", "connection_limit", "timeout")
 
@@ -39,19 +39,34 @@ def sqlite_path(url: str) -> Path | None:
     if literal != path and (os.path.isfile(literal) or in_literal_folder):
         path = literal
     elif text.strip("/") in ("", ":memory:") or "\0" in text:
-        raise ConfigError(f"an SQLite URL needs the path of a file: {_EXAMPLES}")
+        raise ConfigError(f"an SQLite URL needs the path of a file: {_EXAMPLE}")
     if _has_login(path, bare):
         raise ConfigError(
-            f"the SQLite URL seems to have a login or another URL in it. Give only that URL, or the path of a file: {_EXAMPLES}"
+            f"the SQLite URL seems to have a login or another URL in it. Give only that URL, or the path of a file: {_EXAMPLE}"
         )
     for name, value in parse_qsl(bare[3], keep_blank_values=True):
         if name not in _IGNORED and (name, value) != ("mode", "rwc"):
             raise ConfigError(
-                f"the parameter {name!r} of the SQLite URL is not supported. Give only the path of a file: {_EXAMPLES}"
+                f"the parameter {name!r} of the SQLite URL is not supported. Give only the path of a file: {_EXAMPLE}"
             )
     if path.parent == Path("/") and not bare[2].startswith(("//", "file:")):
         _explain_three_slashes(path)
     return path
+
+
+def sqlite_url(path: Path, what: str) -> str:
+    """The URL of the file that the setting `what` names. Raises `ConfigError` if its path is relative."""
+    require_absolute(path := path.expanduser(), what)
+    return "sqlite" + path.as_uri().removeprefix("file")
+
+
+def require_absolute(path: Path, what: str) -> None:
+    """Raises `ConfigError`. Nothing would show whether a new file was meant, or one in another directory."""
+    if not path.is_absolute():
+        raise ConfigError(
+            f"{what} has a relative path, so a process that starts in another directory would begin with a new, empty file. "
+            f"Give the absolute path, which here is {sqlite_url(path.resolve(), what)}"
+        )
 
 
 def _has_login(path: Path, url: re.Match[str]) -> bool:
@@ -80,10 +95,7 @@ def _text_of_path(url: re.Match[str], *, decodes: bool) -> str:
 
 
 def _explain_three_slashes(path: Path) -> None:
-    advice = (
-        "Unlike in SQLAlchemy, three slashes begin an absolute path. For a file in the working directory, write "
-        f"sqlite://{path.name}"
-    )
+    advice = "Unlike in SQLAlchemy, three slashes begin an absolute path. Give the whole path of a file in another folder"
     if not os.access("/", os.W_OK) and not os.access(path, os.F_OK):
         raise ConfigError(f"the SQLite URL names {path}, which cannot be created. {advice}")
     log.warning(

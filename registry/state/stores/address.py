@@ -1,8 +1,10 @@
 """Reads the address of a state store, as in `Node(states="postgresql://db/app")`."""
 
+from pathlib import Path
+
 from quorate.consensus.engines.sql.port import LogDatabase, Password
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url
-from quorate.consensus.engines.sql.sqlite_url import sqlite_path
+from quorate.consensus.engines.sql.sqlite_url import require_absolute, sqlite_path
 from quorate.core import ConfigError
 from quorate.core.values.passwords import refuse_missing_slashes
 from quorate.core.values.saved_text import setting
@@ -23,6 +25,8 @@ def state_store(
     """
     url = setting(address)
     if (path := old_states_file(address) or sqlite_path(url)) is not None:
+        if path != Path(":memory:"):
+            require_absolute(path, "states")
         return SqliteStates(path)
     try:
         if is_postgres_url(url):

@@ -37,7 +37,7 @@ def test_terminate_finds_its_command_alive_and_the_next_owner_does_not(programs:
         command="import sys\nfrom tools import *\nhold(sys.argv[1])\nopen(sys.argv[2], 'w').close()\nwait()",
         script=HEAD
         + """
-    import subprocess
+    import pathlib, subprocess
 
     class Browser(quorate.Singleton):
         async def take_over(self, state):
@@ -56,7 +56,7 @@ def test_terminate_finds_its_command_alive_and_the_next_owner_does_not(programs:
 
     async def main():
         for _ in range(2):
-            async with quorate.Node(store="sqlite://quorate.db", preset="wan", exports=[Browser]) as node:
+            async with quorate.Node(store=pathlib.Path.cwd() / "quorate.db", preset="wan", exports=[Browser]) as node:
                 await node.ready()
                 ref = node.entity(Browser, "b") if sys.argv[1] == "entity" else await node.singleton(quorate.Name(Browser, "b"))
                 await ref.within(60).call(Browser.ready)
@@ -74,7 +74,7 @@ def test_terminate_finds_its_command_alive_and_the_next_owner_does_not(programs:
 def test_a_drain_finishes_a_run_although_its_process_has_got_sigterm_too(programs: Programs) -> None:
     programs.write(
         script="""
-    import quorate
+    import pathlib, quorate
     from tools import *
 
     @quorate.every(0.1)
@@ -83,7 +83,7 @@ def test_a_drain_finishes_a_run_although_its_process_has_got_sigterm_too(program
         wait("go")
         say("finished")
 
-    cluster = quorate.start(exports=[report], store="sqlite://quorate.db")
+    cluster = quorate.start(exports=[report], store=pathlib.Path.cwd() / "quorate.db")
     if __name__ == "__main__":
         cluster.wait()
     """

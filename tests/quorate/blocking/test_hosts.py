@@ -10,7 +10,7 @@ pytestmark = pytest.mark.long
 
 SCRIPT = """
     import os, signal, subprocess, sys
-    import quorate
+    import pathlib, quorate
     from tools import *
 
     @quorate.only_one("poller")
@@ -26,7 +26,7 @@ SCRIPT = """
         finally:
             own.checkpoint("saved")
 
-    node = quorate.start(exports=[poll], store="sqlite://quorate.db", preset="wan")
+    node = quorate.start(exports=[poll], store=pathlib.Path.cwd() / "quorate.db", preset="wan")
     WORDS = "begins with"
 
     def later():
@@ -94,8 +94,8 @@ MANAGE = """
 
     class Command(BaseCommand):
         def handle(self, **options):
-            import jobs, quorate
-            quorate.start(exports=[jobs.report], store="sqlite://quorate.db", preset="wan").wait()
+            import pathlib, jobs, quorate
+            quorate.start(exports=[jobs.report], store=pathlib.Path.cwd() / "quorate.db", preset="wan").wait()
 
     Command().run_from_argv(["manage.py", "jobs"])
 """
@@ -110,7 +110,7 @@ def test_a_job_has_djangos_orm_and_logging(programs: Programs) -> None:
 
 
 WORKER = """
-    import quorate
+    import pathlib, quorate
     from tools import *
 
     @quorate.only_one("poller")
@@ -120,7 +120,7 @@ WORKER = """
         wait()
 
     def start(**_):
-        quorate.start(exports=[poll], store="sqlite://quorate.db", preset="wan")
+        quorate.start(exports=[poll], store=pathlib.Path.cwd() / "quorate.db", preset="wan")
 """
 HOSTS = {
     "gunicorn": ("start(); app = print", "--workers 2 --timeout 300 --bind unix:socket web:app"),
@@ -152,7 +152,7 @@ def test_a_loop_runs_in_a_worker_and_ends_with_it(host: str, programs: Programs)
 
 
 CALLER = """
-    import quorate
+    import pathlib, quorate
     from tools import *
 
     class Counter(quorate.Durable):
@@ -165,7 +165,7 @@ CALLER = """
         n = cluster.entity(Counter, "a").within(60).call(Counter.add)
         say("counted", n, "as", *map(cluster.node.exports.name_of, cluster.node.exports.servers().values()))
 
-    cluster = quorate.start(exports=[count, Counter], store="sqlite://quorate.db", preset="wan")
+    cluster = quorate.start(exports=[count, Counter], store=pathlib.Path.cwd() / "quorate.db", preset="wan")
     cluster.wait()
 """
 

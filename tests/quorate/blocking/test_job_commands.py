@@ -17,7 +17,7 @@ WORK = """
     wait()
 """
 APP = """
-    import quorate
+    import pathlib, quorate
     from tools import *
 
     @quorate.cron("0 0 29 2 *", name="sync", timeout_s=5)
@@ -27,7 +27,7 @@ APP = """
         wait()
 
     if __name__ == "__main__":
-        quorate.start(exports=[sync], store="sqlite://quorate.db", preset="wan")
+        quorate.start(exports=[sync], store=pathlib.Path.cwd() / "quorate.db", preset="wan")
         wait()
 """
 ONCE = "-m", "quorate", "once", "sync", *STORE, "--preset", "wan", "--cron", "0 0 29 2 *", "--timeout-s", "5"

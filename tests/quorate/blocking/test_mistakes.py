@@ -8,7 +8,7 @@ from .programs import Programs
 
 pytestmark = pytest.mark.long
 
-START = 'quorate.start(exports=[job], store="sqlite://quorate.db", preset="wan")'
+START = 'quorate.start(exports=[job], store=__import__("pathlib").Path.cwd() / "quorate.db", preset="wan")'
 GLOBALS = f"""
     import quorate, config
     from tools import *

@@ -25,7 +25,7 @@ def once(
 ) -> Program:
     if not (programs.folder / "work.py").exists():
         programs.write(work=WORK)
-    store = "--store", "sqlite://quorate.db", "--preset", "wan", "--grace-s", "600"
+    store = "--store", f"sqlite://{programs.folder}/quorate.db", "--preset", "wan", "--grace-s", "600"
     return programs.start("-m", "quorate", "once", "sync", *store, *options, "--", *command, **more)
 
 

@@ -19,13 +19,13 @@ pytestmark = [
 
 MAIN = """
     import asyncio, logging, sys
-    import quorate
+    import pathlib, quorate
     from importlib import import_module
     logging.basicConfig(level="INFO", format="%(message)s")
     jobs = [one for name in sys.argv[1:] for one in vars(import_module(name)).values() if hasattr(one, "_quorate_schedule")]
 
     async def serve():
-        async with quorate.Node(store="sqlite://quorate.db", exports=jobs):
+        async with quorate.Node(store=pathlib.Path.cwd() / "quorate.db", exports=jobs):
             await asyncio.Event().wait()
 
     quorate.run(serve())

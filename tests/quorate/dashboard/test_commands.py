@@ -28,7 +28,7 @@ def cookie(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_without_a_terminal_top_prints_a_view_as_text_or_json(capsys: pytest.CaptureFixture[str]) -> None:
     async def main() -> None:
-        async with Node("a@127.0.0.1", cookie=COOKIE, exports=[Ledger]) as node:
+        async with Node("a@127.0.0.1", cookie=COOKIE, store="memory", exports=[Ledger]) as node:
             await (await node.singleton(Name(Ledger, "ledger"))).call(Ledger.post)
 
             async def top(*arguments: str) -> int:
@@ -96,7 +96,7 @@ def test_top_follows_keys_and_leaves_the_terminal_as_it_was(interrupted: bool) -
                 os.close(theirs)
 
     async def main() -> None:
-        async with Node("a@127.0.0.1", cookie=COOKIE, exports=[Ledger]) as node:
+        async with Node("a@127.0.0.1", cookie=COOKIE, store="memory", exports=[Ledger]) as node:
             await (await node.singleton(Name(Ledger, "ledger"))).call(Ledger.post)
             await asyncio.to_thread(use, node.name)
 

@@ -38,7 +38,7 @@ async def mounted(**options: Any) -> AsyncIterator[tuple[quorate.Node, httpx.Asy
     app = FastAPI()
     page: Any = quorate.asgi.dashboard(**options)
     app.mount("/ops", page)
-    async with quorate.Node("a@127.0.0.1", cookie=COOKIE, exports=[Diary]) as node:
+    async with quorate.Node("a@127.0.0.1", cookie=COOKIE, store="memory", exports=[Diary]) as node:
         await node.ready()
 
         async def served(scope: Any, receive: Any, send: Any) -> None:

@@ -67,9 +67,9 @@ WITH_START = {
                 from . import node
     """,
     "shop/node.py": """
-        import quorate
+        import pathlib, quorate
         from . import entities, jobs
-        cluster = quorate.start(exports=[jobs.poll, entities.Visits, entities.Place], store="sqlite://shop.db.quorate")
+        cluster = quorate.start(exports=[jobs.poll, entities.Visits, entities.Place], store=pathlib.Path.cwd() / "shop.db.quorate")
     """,
     "shop/urls.py": FILES["shop/urls.py"].replace("quorate.django", ".node"),
 }

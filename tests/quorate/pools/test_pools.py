@@ -459,7 +459,9 @@ def test_a_store_that_no_runner_can_share_is_refused():
     pool = Pool("p", BACKEND)
 
     async def main():
-        async with quorate.Node("a@127.0.0.1", cookie="only-for-this-test", exports=[pool]) as node:
+        async with quorate.Node(
+            "a@127.0.0.1", cookie="only-for-this-test", store="memory", exports=[pool]
+        ) as node:
             with pytest.raises(quorate.ConfigError, match="sqlite://"):
                 node.pool(pool)
 

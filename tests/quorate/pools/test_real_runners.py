@@ -25,12 +25,13 @@ from .machine import PATIENCE_S, ROOT, machine_in
 
 ORDERS = Orders("work", "work-1-a", boot_s=PATIENCE_S)
 LAUNCH = Launch(ORDERS.id, "work-1", "work", "", ORDERS.environment())
-SQLITE = {"store": "sqlite://quorate.db"}
+SQLITE = {"store": "sqlite://~/quorate.db"}
 
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
     monkeypatch.setenv(application.SETTINGS, json.dumps(SQLITE))
+    monkeypatch.setenv("HOME", str(tmp_path))
     with machine_in(tmp_path, monkeypatch) as machine:
         yield machine
     sys.modules.pop("shop", None)
@@ -266,10 +267,10 @@ def test_a_runner_that_fails_at_import_gives_the_caller_the_end_of_its_output(ma
 @pytest.mark.long
 def test_a_script_uses_its_pool_and_leaves_nothing(machine):
     (machine.directory / "shop.py").write_text(
-        "import quorate\n"
+        "import pathlib, quorate\n"
         "def square(x): return x * x\n"
         "work = quorate.Pool('work', quorate.pools.Subprocess('__main__:cluster', directory='.'), idle_s=0.5, boot_s=15)\n"
-        "cluster = quorate.start(exports=[work, square], store='sqlite://quorate.db')\n"
+        "cluster = quorate.start(exports=[work, square], store=pathlib.Path.cwd() / 'quorate.db')\n"
         "if __name__ == '__main__': print(cluster.pool(work).run(square, 7))\n"
     )
     done = subprocess.run([sys.executable, "shop.py"], capture_output=True, text=True, check=False)
@@ -457,7 +458,7 @@ def test_a_pool_goes_from_0_to_4_to_0_while_its_manager_and_a_runner_are_killed(
 DJANGO_JOBS = """
 import os
 from django.contrib.sessions.models import Session
-import quorate
+import pathlib, quorate
 
 def count():
     return Session.objects.count()
@@ -466,7 +467,7 @@ async def nested():
     return (await quorate.current_runner().pools())[0].name
 
 pool = quorate.Pool("p", quorate.pools.Subprocess("shop.work:cluster", directory=os.getcwd()), idle_s=1)
-cluster = quorate.start(exports=[pool, count, nested], store="sqlite://pool.db")
+cluster = quorate.start(exports=[pool, count, nested], store=pathlib.Path.cwd() / "pool.db")
 """
 DJANGO_CALLER = """
 import os, time, django

@@ -18,7 +18,7 @@ def pid():
 def letters(text):
     yield from text
 
-SETTINGS = {"store": "sqlite://quorate.db", "exports": [pid, letters, POOL]}
+SETTINGS = {"store": "sqlite://~/quorate.db", "exports": [pid, letters, POOL]}
 
 def node():
     return quorate.Node(**SETTINGS, version="7")

@@ -129,7 +129,7 @@ def test_the_wait_triples_although_sessions_are_long(seed):
 
 
 WORKER = """
-import asyncio, logging, os, quorate
+import pathlib, asyncio, logging, os, quorate
 from quorate.monitoring.troubles import list_troubles
 from tools import say
 
@@ -144,7 +144,7 @@ class Room(quorate.Singleton, name="room"):
         pass
 
 async def main():
-    async with quorate.Node(store="sqlite://quorate.db", exports=[thumbnails, Room]) as node:
+    async with quorate.Node(store=pathlib.Path.cwd() / "quorate.db", exports=[thumbnails, Room]) as node:
         await node.ready()
         rooms = [await node.singleton(quorate.Name(Room, number)) for number in range(10)]
         say("ready")

@@ -50,6 +50,8 @@ def stack(folder):
 
 @asynccontextmanager
 async def running(states, name="a@127.0.0.1", **settings):
+    if not settings.keys() & {"store", "data_dir", "cluster"}:
+        settings["store"] = "memory"
     async with Node(name, cookie=COOKIE, states=states, exports=[Ledger], tune_gc=False, **settings) as node:
         await node.ready(timeout_s=60)
         yield node

@@ -107,7 +107,9 @@ def test_a_node_is_not_ready_while_its_database_is_full(request, monkeypatch, se
                 await asyncio.sleep(0.02)
 
     async def main():
-        async with Node("a@127.0.0.1", cookie="a cookie for tests", states=url, exports=[Ledger]) as node:
+        async with Node(
+            "a@127.0.0.1", cookie="a cookie for tests", store="memory", states=url, exports=[Ledger]
+        ) as node:
             ledger = node.entity(Ledger, "ada").within(60)
             await ledger.call(Ledger.put, a=1)
             await set_full(True)

@@ -25,7 +25,7 @@ def test_the_probe_fails_until_the_states_of_a_single_node_are_accepted(tmp_path
     }
 
     async def main():
-        async with quorate.Node(f"a@127.0.0.1:{await free_port()}", **settings) as node:
+        async with quorate.Node(f"a@127.0.0.1:{await free_port()}", store="memory", **settings) as node:
             await node.ready()
             await node.entity(Counter, 1).call(Counter.add)
         async with quorate.Node(

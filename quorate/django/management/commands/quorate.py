@@ -2,11 +2,13 @@
 
 import argparse
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from django.core.management import BaseCommand, CommandError
 
 from quorate.cli import main
+from quorate.consensus.engines.sql.sqlite_url import sqlite_url
 from quorate.core import ConfigError
 from quorate.core.runtime.patches import Patches
 from quorate.django.database import VARIABLE
@@ -42,7 +44,9 @@ def _work(arguments: tuple[str, ...]) -> None:
 
 def _pass_on(arguments: tuple[str, ...]) -> None:
     with Patches() as patches:  # `call_command` runs it in the application's process
-        if isinstance(store := PROJECT.store(), str) and "://" in store:
+        if isinstance(store := PROJECT.store(), Path):
+            store = sqlite_url(store, "the store")
+        if isinstance(store, str) and "://" in store:
             patches.set_variable(VARIABLE, store)
         if code := main(arguments):
             raise SystemExit(code)

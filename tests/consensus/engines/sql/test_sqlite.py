@@ -191,22 +191,3 @@ def test_the_store_survives_that_its_own_process_reads_the_file(file):
 
     run(main())
     assert not [one for one in psutil.Process().open_files() if one.path.startswith(str(file))]
-
-
-def test_a_new_cluster_under_a_relative_path_is_not_silent(tmp_path, monkeypatch, caplog):
-    def warnings_of_start(folder, url):
-        async def main():
-            async with start_sql(0, url) as c:
-                await c.until(c.start("a").session.valid)
-
-        folder.mkdir(exist_ok=True)
-        monkeypatch.chdir(folder)
-        caplog.clear()
-        run(main())
-        return [text for text in caplog.messages if "path was relative" in text]
-
-    for folder in (tmp_path / "web", tmp_path / "cron"):
-        [text] = warnings_of_start(folder, "sqlite://quorate.db")
-        assert str(folder.resolve() / "quorate.db") in text
-        assert not warnings_of_start(folder, "sqlite://quorate.db")
-    assert not warnings_of_start(tmp_path, f"sqlite://{tmp_path}/quorate.db")
