@@ -75,7 +75,7 @@ def test_a_founder_that_has_founded_again_joins_without_a_restart_of_its_process
     cluster.nodes["a"].end(signal.SIGKILL)
     shutil.rmtree(cluster.folder / "a")
     cluster.signal("bc", signal.SIGSTOP)
-    node = cluster.start("a", "--states", "voters")
+    node = cluster.start("a", "--states", "voters", "--voters", "1")
     node.until("session_opened")
     assert cluster.singletons("a") == []
     until((cluster.folder / "a" / "states.db").exists, lambda: "the node has not opened its states")

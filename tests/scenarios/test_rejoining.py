@@ -66,7 +66,27 @@ async def comes_back_empty(sim, name, *apart_from):
     await start(sim, name)
 
 
+def as_only_voter(sim, name="n1"):
+    """Only then does it found a cluster alone."""
+    sim.configure(name, voters=1)
+
+
 # A second cluster
+
+
+def test_one_of_three_voters_founds_no_second_cluster():
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
+            with_founder(sim)
+            await start(sim, *sim.names)
+            await add(sim, "n2", 100)
+            await comes_back_empty(sim, "n1", "n2", "n3")
+            await sim.run_for(20)
+            assert not sim.node("n1").store.cluster_id
+            sim.heal()
+            assert await add(sim, "n1") == 100 and set_aside(sim) == []
+
+    simulate(main)
 
 
 @pytest.mark.long
@@ -83,6 +103,7 @@ def test_a_second_cluster_ends_with_the_fault_and_its_nodes_join_the_first(found
                 await start(sim, "n1", "n2", "n3")
             await add(sim, "n2", 100)
             cut(sim, ["n4", "n5"], ["n2", "n3"])
+            as_only_voter(sim)
             await comes_back_empty(sim, "n1", "n2", "n3")
             await start(sim, "n4", "n5")  # a learner and a member of the second cluster
             assert await add(sim, "n5", 1) == 1
@@ -119,10 +140,12 @@ def test_the_first_cluster_goes_on_if_it_has_only_one_voter():
 def test_a_founder_that_has_its_directory_back_does_not_yield_to_what_it_founded_without_it():
     async def main():
         async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
-            with_founder(sim)
+            as_only_voter(sim)
+            sim.configure("n1", cluster=[sim.full("n1")])
             await start(sim, "n1")
             await add(sim, "n1", 100)
             await sim.stop("n1")
+            with_founder(sim)
             volume = sim.disk("n1")
             sim.replace_disk("n1")
             await start(sim, "n1", "n2", "n3")
@@ -140,7 +163,7 @@ def test_a_founder_that_has_its_directory_back_does_not_yield_to_what_it_founded
 def test_a_learner_keeps_its_log_if_the_founder_starts_on_the_directory_of_an_older_cluster():
     async def main():
         async with Simulation(seed=1, nodes=2, exports=[Tally], start=False) as sim:
-            with_founder(sim)
+            with_founder(sim, voters=1)
             await start(sim, "n1")
             await sim.stop("n1")
             outdated = sim.disk("n1")
@@ -162,6 +185,7 @@ def test_a_new_beginning_does_not_yield_to_a_remainder_without_a_leader():
             with_founder(sim)
             await start(sim, *sim.names)
             sim.kill("n2")
+            as_only_voter(sim)
             await comes_back_empty(sim, "n1", "n3")
             await add(sim, "n1", 1)
             sim.heal()

@@ -169,7 +169,7 @@ class AskVoters:
 
     `dir_id` is the data directory of the sender, and `cluster_id` the cluster that it belongs to (b"": none). With a
     `proposal`, the sender wants to found a cluster of that id together with all `founders`. A node without a log must
-    join it, durably, before it answers.
+    join it, durably, before it answers. Without one, an empty sender offers to be a first voter if one of the `founders` needs it.
     """
 
     id: int

@@ -11,6 +11,7 @@ configuration in the log says so. There are three ways into the configuration:
   id to disk before it agrees, and from then on accepts no Raft message of another cluster. So if a founder dies and its
   successor founds a cluster again, the two cannot both get a majority. A founder without a log forgets the id only for a
   cluster that has a majority of its voters. A node that only joins, or has set a log aside, takes no part in this.
+  The only founder of a cluster that is to have several voters waits for the others. These *volunteers* are empty nodes that ask to join it.
 * **A replaced directory** of a voter is admitted by the leader, in place of the one that was lost, with the agreement of
   a majority of all voters. The leader then sends it the log.
 * **Any other node** becomes a learner as soon as the leader hears from it. `voter_policy.py` decides when it votes.
@@ -47,6 +48,7 @@ from .voter_policy import VoterChange, VoterPlan, VoterPolicy
 log = logging.getLogger("quorate.consensus")
 
 WARNINGS = 1000  # that are remembered, so that they are not repeated
+VOLUNTEER_INTERVALS = 3  # for which a node counts as a volunteer after it has asked
 STRANGERS = 8  # linked nodes, apart from those that it knows, that a node asks in each round
 
 
@@ -98,6 +100,7 @@ class VoterAdmission:
         self._joining: asyncio.Task[None] | None = None
         self._answered: dict[str, KnownVoters] = {}  # in this round
         self._directories: dict[str, bytes] = {}  # by node, as last reported
+        self._volunteers: dict[str, tuple[bytes, float]] = {}  # by node: its directory, and when it has asked
         self._known_voters: tuple[NodeId, ...] = ()  # as reported by the last answer
         self._replaced = False  # the cluster knows this node with another data directory
         self._policy: tuple[int, VoterPolicy] | None = None  # while this node leads, with the term
@@ -129,13 +132,19 @@ class VoterAdmission:
             self._dir_id,
             self._data_dir.cluster_id,
             self._proposal,
-            self._founders if self._proposal else (),
+            self._founders if self._proposal else self._offered_to(),
             joins=not self._founders or bool(self._known_voters),
         )
         for peer in self._to_ask():
             self._send(peer, question)
         if not self._fellows:
             self._maybe_bootstrap(now)
+
+    def _offered_to(self) -> tuple[str, ...]:
+        """The nodes for which this one is a volunteer, if they found a cluster."""
+        if self._founders or self._plan.join_only or self._data_dir.cluster_id or self._known_voters:
+            return ()
+        return tuple(sorted(self._plan.contacts))
 
     def _to_ask(self) -> list[str]:
         """The nodes that may know the voters: those that this node knows, and some other linked ones in each round."""
@@ -186,6 +195,7 @@ class VoterAdmission:
         """Process a message from another node's store."""
         match message:
             case AskVoters():
+                self._note_volunteer(peer, message, now)
                 self._answer(peer, message)
             case KnownVoters():
                 self._answer_arrived(peer, message, now)
@@ -350,37 +360,44 @@ class VoterAdmission:
 
     # Founding a cluster
 
+    def _note_volunteer(self, peer: str, question: AskVoters, now: float) -> None:
+        self._volunteers.pop(peer, None)
+        if self._founders == (self._name,) and self._name in question.founders and not question.proposal:
+            self._volunteers[peer] = question.dir_id, now
+
+    def _first_voters(self, now: float) -> dict[str, bytes] | None:
+        """The directories of the other voters of a new cluster, by node. None while one is missing. Further nodes become learners."""
+        count = self._plan.size - 1
+        if self._fellows:
+            if not self._answered.keys() >= set(self._fellows):
+                return None
+            return {fellow: self._answered[fellow].dir_id for fellow in self._fellows[:count]}
+        since = now - VOLUNTEER_INTERVALS * self._interval_s
+        volunteers = sorted((peer, dir_id) for peer, (dir_id, at) in self._volunteers.items() if at >= since)
+        return dict(volunteers[:count]) if len(volunteers) >= count else None
+
     def _maybe_bootstrap(self, now: float) -> None:
         """Found the cluster if this node is the first founder and no other has a log."""
         if self._founders[:1] != (self._name,) or self._begun():
             self._proposal = b""
             return
         answers = [self._answered.get(fellow) for fellow in self._fellows]
-        if now < self._found_at or self._joining is not None or None in answers:
+        if now < self._found_at or self._joining is not None or self._first_voters(now) is None:
             return
         if not self._proposal:
             self._proposal = new_cluster_id(self._name, self._data_dir.creation, self._token(ID_BYTES))
             self._next_at = 0.0  # ask again, now with the proposal
         elif all(answer is not None and answer.cluster_id == self._proposal for answer in answers):
             if self._data_dir.cluster_id == self._proposal:
-                self._bootstrap()
+                self._bootstrap(now)
             else:
-                self._join(self._proposal, self._bootstrap)
+                self._join(self._proposal, lambda: self._bootstrap(now))
 
-    def _bootstrap(self) -> None:
-        if self._begun() or not self._answered.keys() >= set(self._fellows):
+    def _bootstrap(self, now: float) -> None:
+        if self._begun() or (others := self._first_voters(now)) is None:
             return  # another round has begun meanwhile
-        directories = {self._name: self._dir_id}
-        for fellow in self._fellows[: self._plan.size - 1]:  # the others become learners
-            directories[fellow] = self._answered[fellow].dir_id
+        directories = {self._name: self._dir_id, **others}
         log.info("%s: no voter has a log yet, so this node founds a new cluster", self._name)
-        if len(directories) == 1 < self._plan.size:
-            log.warning(
-                "%s founds a new cluster, which has no names and no states. If it has only lost its data directory, it gives "
-                "that cluster up when the nodes of the old one reach it. After the first start, use join_only=True (on the "
-                "command line: --join-only)",
-                self._name,
-            )
         if len(directories) % 2 == 0:
             log.warning(
                 "the new cluster has %d voters, so it tolerates no more failures than with %d. Add a node, or start with "

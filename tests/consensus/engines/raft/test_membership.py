@@ -55,12 +55,35 @@ async def values(world: World, names: Sequence[str]) -> set[tuple[bytes, ...]]:
     return {tuple(item.key for item in await world[name].range(b"")) for name in names}
 
 
-def test_one_node_founds_a_cluster_and_the_next_two_become_voters() -> None:
+def test_one_founder_waits_for_as_many_empty_nodes_as_are_to_vote() -> None:
+    async def main() -> None:
+        world = world_of("abcde")
+        world.plans["d"] = replace(NEWCOMER, join_only=True)
+        await world.start("a", "d", "e")
+        await world.pass_time(20.0)
+        world.kill("e")
+        await world.pass_time(20.0)
+        await world.start("b")
+        await world.pass_time(20.0)
+        assert not world.clusters and "needs all voters" in (world["a"].why_no_majority() or "")
+        await world.start("c")
+        await world.until(lambda: world["a"].session.valid())
+        assert voters(world) == "abc"
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_the_next_two_nodes_of_a_cluster_of_one_become_voters() -> None:
     async def main() -> None:
         world = world_of("abcd")
+        world.plans["a"] = replace(FOUNDER, size=1)
         await world.start("a")
         await world.until(lambda: world["a"].session.valid())
         await put(world["a"], b"first")
+        world.kill("a")
+        world.plans["a"] = FOUNDER
+        await world.start("a")
         await world.start("b")
         await world.until(lambda: members(world) == "ab" and world["b"].session.valid())
         await world.pass_time(5.0)
@@ -120,8 +143,8 @@ def test_a_node_whose_vote_was_given_to_another_says_why_there_is_no_majority() 
 
 def test_a_node_waits_for_the_cluster_that_it_is_to_join() -> None:
     async def main() -> None:
-        world = world_of("ab")
-        await world.start("b")
+        world = world_of("abc")
+        await world.start("b", "c")
         await world.pass_time(20.0)
         assert "no node of the cluster" in (world["b"].why_no_majority() or "")
         await world.start("a")
@@ -310,6 +333,7 @@ def test_a_founder_that_was_replaced_does_not_found_another_cluster_when_it_retu
         world = world_of("abcd")
         await world.start()
         await until_voters(world, "abc", "b")
+        await world.until(lambda: "b" in world.clusters and members(world, "b") == "abcd")
         before = world.clusters["b"]
         world.kill("a")
         world.lose_directory("a")
