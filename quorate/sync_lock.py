@@ -1,7 +1,6 @@
 """A lock for code outside of the node's event loop: in a thread, or on another loop."""
 
 import asyncio
-import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol, cast
@@ -10,9 +9,9 @@ from quorate.consensus.node_session import NodeSession
 from quorate.core import Pid
 from quorate.core.runtime.commands import KILLED_S
 from quorate.registry import Claim, ClaimLost
-from quorate.registry.names.block_work import LOOK_S
 from quorate.registry.names.lock import Lock, pop_block
 from quorate.registry.names.nesting import SYNC_BLOCKS, SyncBlock, unless_nested
+from quorate.registry.names.owned_work import LOOK_S
 from quorate.registry.names.sentry import Sentry, lost_in_block
 
 from .loop_thread import LoopThread
@@ -102,7 +101,7 @@ class SyncClaim:
 class SyncLock:
     """What `SyncClient.lock` returns. It can be used again, and by several threads or tasks at the same time.
 
-    `async with` stops its block at a loss, and honours `stop_all_tasks`. A plain `with` stops nothing, so check `claim.valid()`.
+    `async with` stops its block at a loss, and ends what the block has started. A plain `with` stops nothing, so check `claim.valid()`.
     """
 
     def __init__(self, client: _Client, find: Callable[[Node], Lock]) -> None:
@@ -118,13 +117,6 @@ class SyncLock:
                 "`with` would block the node's event loop, so nothing was locked: write `async with`"
             )
         lock = self._find(node)
-        if lock._stop_all_tasks:
-            warnings.warn(
-                "stop_all_tasks has no effect in a plain `with`, which cannot stop what its block has started. "
-                "End threads and subprocesses in a `finally` block, or write `async with`",
-                RuntimeWarning,
-                stacklevel=2,
-            )
         block = SyncBlock(node.kernel, lock._key)
         # A second block on the same event loop would keep the first one from ending.
         claim = SyncClaim(node, thread, lock, block if block.task is None else block.thread)
@@ -181,11 +173,7 @@ class SyncLock:
             raise
         # This loop looks at the lease itself, because the node's may be blocked.
         claim._sentry = Sentry(
-            node.kernel,
-            claim._claim,
-            lambda: LOOK_S if claim.valid() else 0,
-            claim._leased,
-            stop_all_tasks=lock._stop_all_tasks,
+            node.kernel, claim._claim, lambda: LOOK_S if claim.valid() else 0, claim._leased
         )
         self._blocks[claim._holder] = claim
         return claim

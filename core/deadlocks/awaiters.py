@@ -26,20 +26,15 @@ def check_internals() -> None:
     expect(asyncio.Queue[None](), "_getters", otherwise=otherwise)
 
 
-def tasks_awaiting(
-    future: "asyncio.Future[Any]", *, starter: object = None, endless: bool = False
-) -> "Iterator[asyncio.Task[Any]]":
+def tasks_awaiting(future: "asyncio.Future[Any]", *, endless: bool = False) -> "Iterator[asyncio.Task[Any]]":
     """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`.
-
-    Given the task that has started it, this finds the tasks whose work it is. Then a `TaskGroup` counts from its beginning, a wait
-    for any counts too, and `shield` does not. `as_completed` and a wait that has just ended lead to no task, so they count as the `starter`'s.
 
     `endless` leaves out the waits that may end while the future goes on: `wait` or `as_completed` with a timeout, and the
     `shield` of a task. That of a plain future counts, because asgiref waits so for each thread.
     """
     seen, stack = {future}, [future]
     while stack:
-        for outer in _outers(stack.pop(), starter, endless=endless):
+        for outer in _outers(stack.pop(), endless=endless):
             if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
                 seen.add(outer)
                 stack.append(outer)
@@ -71,24 +66,12 @@ def is_abandoned(future: "asyncio.Future[Any]") -> bool:
     )
 
 
-def is_raced(future: "asyncio.Future[Any]") -> bool:
-    """Whether it is one of several in a `wait` for the first of them."""
+def _outers(future: "asyncio.Future[Any]", *, endless: bool = False) -> Iterator[object]:
     for callback, _ in getattr(future, "_callbacks", None) or ():
-        if getattr(callback, "__qualname__", None) == "_wait.<locals>._on_completion":
-            wait = _closure(callback)
-            if wait.get("return_when") == asyncio.FIRST_COMPLETED and wait.get("counter") != 1:
-                return True
-    return False
+        yield from _woken_by(callback, future, endless=endless)
 
 
-def _outers(
-    future: "asyncio.Future[Any]", starter: object = None, *, endless: bool = False
-) -> Iterator[object]:
-    for callback, _ in getattr(future, "_callbacks", None) or ():
-        yield from _woken_by(callback, future, starter, endless=endless)
-
-
-def _woken_by(callback: Any, future: object, starter: object, *, endless: bool) -> Iterable[object]:
+def _woken_by(callback: Any, future: object, *, endless: bool) -> Iterable[object]:
     """The futures that stay pending until `future` calls this callback."""
     owner: Any = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.Task):
@@ -97,29 +80,19 @@ def _woken_by(callback: Any, future: object, starter: object, *, endless: bool) 
     if getattr(function, "__module__", None) not in ("asyncio.tasks", "asyncio.taskgroups"):
         return []
     match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
-        case "_on_completion", {"return_when": asyncio.FIRST_COMPLETED} if starter and endless:
-            return [starter]  # another future may end it before its timeout
         case _, {"timeout_handle": timer} | {"_timeout_handle": timer} if endless and timer is not None:
             return []
         case "_release_waiter", _:  # `wait_for`, before Python 3.12
             return list(callback.args)
-        case "_on_task_done", {"_parent_task": parent} if starter:
-            return [parent]
-        case "_inner_done_callback", _ if starter or (endless and isinstance(future, asyncio.Task)):
+        case "_inner_done_callback", _ if endless and isinstance(future, asyncio.Task):
             return []
-        case ("_on_completion", {"waiter": outer}) | ("_done_callback", {"outer": outer}) if (
-            starter and outer.done()
-        ):
-            return [starter]
         case "_on_task_done", {"_on_completed_fut": end}:
             return [end]
         case (("_done_callback" | "_inner_done_callback"), {"outer": outer}):  # `gather` and `shield`
             return [outer]
         case "_on_completion", {"waiter": waiter, "counter": pending, "return_when": when}:
-            return [waiter] if starter or when != asyncio.FIRST_COMPLETED or pending == 1 else []
+            return [waiter] if when != asyncio.FIRST_COMPLETED or pending == 1 else []
         case _, {"todo": pending, "done": queue} | {"_todo": pending, "_done": queue}:  # `as_completed`
-            if starter:
-                return [starter]
             return getattr(queue, "_getters", []) if len(pending) == 1 else []
         case _:
             return []

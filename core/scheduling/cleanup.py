@@ -131,9 +131,9 @@ class Cleanup:
 
     __slots__ = ("_awaited", "_program", "_steps", "_until", "_warned")
 
-    def __init__(self, steps: Any) -> None:
+    def __init__(self, steps: Any, program: Program | None = None) -> None:
         self._steps = steps
-        self._program = program = PROGRAM.get()
+        self._program = program = program or PROGRAM.get()
         self._until = 0.0 if program is None else program.clock.monotonic() + RELEASE_S
         self._awaited: Any = _NOTHING  # by the library that cleans up
         self._warned = False

@@ -1,4 +1,4 @@
-"""The threads and commands that the code of a gated process or a lock's block has started. Cancelling a task reaches neither.
+"""The threads and commands that the code of an owner has started. Cancelling a task reaches neither.
 
 A *thread* is a call of `loop.run_in_executor` with a pool of threads, as by `asyncio.to_thread` and asgiref's `sync_to_async`.
 It cannot be stopped, so it is waited for, and then reported. A *command* is a subprocess of the loop, or a `subprocess.Popen`
@@ -8,10 +8,10 @@ Work on a pool's runner outlasts its task too. An open *stream* is closed when t
 cancelled call or a closed stream is waited for, as a thread is.
 
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
-started in a part belongs to the process too, so a part that nobody ends needs no cleanup. A lock's block is a `Watcher`, and needs no process.
+started in a part belongs to the process too, so a part that nobody ends needs no cleanup. Other owners, such as a lock's block, have a `Watcher`.
 
 `Hooks` finds them. It is on the loop until the last node or block that has needed it ends. The hook in `Popen` stays while a loop or a
-thread needs it. Neither changes a call from code that belongs to no gated process or block.
+thread needs it. Neither changes a call from code that belongs to no owner.
 """
 
 import asyncio
@@ -37,6 +37,7 @@ from quorate.core.runtime.patches import Patches
 from quorate.core.runtime.program import in_child
 from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
+from quorate.core.values.pid import Pid
 
 _LOOKUPS = ("getaddrinfo", "getnameinfo")  # asyncio makes them in threads, and they change nothing
 _ENV_POSITION = 10  # among the arguments of `Popen`
@@ -57,14 +58,27 @@ class Watcher(Protocol):
     def __call__(self, constructor: Callable[..., Any], steps: Any, **options: Any) -> Any:
         """Create a task."""
 
-    def offshoots(self, *, single: bool) -> "Offshoots | None":
-        """Where new work is added. `single`: it is one thread or command."""
-
-    def follow(self, transport: Any, protocol: object) -> Any:
-        """Learn of a command that the loop has started. Returns the transport that its starter gets."""
+    def offshoots(self) -> "Offshoots | None":
+        """Where new threads and commands are added."""
 
 
 WATCHERS: ContextVar[tuple[Watcher, ...]] = ContextVar("quorate_watchers", default=())
+
+
+def watchers_of(
+    loop: asyncio.AbstractEventLoop | None, context: Context | None = None
+) -> tuple[Watcher, ...]:
+    """Those of a context, by default the current one, from the outermost to the innermost."""
+    watchers = WATCHERS.get() if context is None else context.get(WATCHERS, ())
+    if (pid := pid_of(context)) is None or loop is None or (hooks := Hooks.of(loop)) is None:
+        return watchers
+    of_node = hooks.node_watchers.get((pid.node, pid.creation))
+    return watchers if of_node is None else (of_node, *watchers)
+
+
+def pid_of(context: Context | None) -> Pid | None:
+    """The process to which a context belongs, by default the current one."""
+    return CURRENT_PID.get() if context is None else context.get(CURRENT_PID)
 
 
 class Origin(Protocol):
@@ -110,24 +124,6 @@ class Offshoots:
 
     def has_commands(self) -> bool:
         return self._commands is not None and self._commands.running()
-
-    def delays_takeover(self) -> bool:
-        """Whether the next owner has to wait for the lease if a command survives this node. Any thread may ask."""
-        return True
-
-    def has_outside_work(self) -> bool:
-        return self.delays_takeover() and self.has_commands()
-
-    def add_thread(self, call: "ThreadCall") -> None:
-        """Call this before the function can begin."""
-        self.threads[call] = None
-
-    def home_of_command(self) -> "Offshoots":
-        """Where a new command is added. Any thread may ask."""
-        return self
-
-    def note_command(self, pid: int, command: "Popen[Any] | None") -> None:
-        """For subclasses: a command has started, in any thread."""
 
     @property
     def awaited(self) -> bool:
@@ -294,16 +290,17 @@ async def end_part(part: Offshoots, who: str) -> None:
         await ended.wait()
 
 
-def current_homes(*, single: bool = False) -> list[Offshoots]:
-    """To which an offshoot of the code that runs on the loop belongs: its process, then its part, and then its blocks."""
+def current_homes() -> list[Offshoots]:
+    """To which an offshoot of the code that runs on the loop belongs: its gated process, then its part, and then its watchers."""
     if (owner := cast("Owner | None", DEPENDENTS.get())) is None:
-        return _homes_in_blocks(single=single)
+        return _watched_homes()
     parts = [] if (part := PART.get()) is None else [part]
-    return [owner.offshoots(), *parts, *_homes_in_blocks(single=single)]
+    return [owner.offshoots(), *parts, *_watched_homes()]
 
 
-def _homes_in_blocks(*, single: bool = True) -> list[Offshoots]:
-    return [home for watcher in WATCHERS.get() if (home := watcher.offshoots(single=single)) is not None]
+def _watched_homes() -> list[Offshoots]:
+    watchers = watchers_of(asyncio._get_running_loop())
+    return [home for watcher in watchers if (home := watcher.offshoots()) is not None]
 
 
 class ThreadCall:
@@ -323,7 +320,6 @@ class ThreadCall:
         "_loop",
         "_place",
         "_queue",
-        "_wait_cancelled",
         "abandoned",
         "future",
         "homes",
@@ -337,7 +333,7 @@ class ThreadCall:
     ) -> None:
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
-        self._wait_cancelled = self._is_held = False
+        self._is_held = False
         self._queue: Callable[[], None] | None = None  # if it can be held
         self._place: list[None] = []  # whoever empties it decides whether the call begins or is held
         self.future: asyncio.Future[Any] | None = None  # while it is pending
@@ -419,10 +415,6 @@ class ThreadCall:
         future.add_done_callback(self._done)
 
     @property
-    def wait_cancelled(self) -> bool:
-        return self._wait_cancelled if self.future is None else self.future.cancelled()
-
-    @property
     def is_paused(self) -> bool:
         return any(home.is_paused for home in self.homes)
 
@@ -458,7 +450,6 @@ class ThreadCall:
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self._cancelled = True
-        self._wait_cancelled = future.cancelled()
         self.future = self._queue = None
         self.watchers = ()
         if self._finished or not self._begun:
@@ -526,6 +517,8 @@ class Hooks:
         self._loop = loop
         self._reaper: Reaper | None = None
         self._users: set[object] = set()
+        # Each is told what all processes of one node start. The key is the node's name and creation.
+        self.node_watchers: dict[tuple[str, int], Watcher] = {}
         self._patches = patches = Patches()
         patches.share(_hook_popen)
         if hasattr(loop, "__dict__"):
@@ -562,6 +555,8 @@ class Hooks:
     def leave(loop: asyncio.AbstractEventLoop, user: object) -> None:
         if (hooks := Hooks.of(loop)) is not None:
             hooks._users.discard(user)
+            if isinstance(user, Kernel):
+                hooks.node_watchers.pop((user.name, user.creation), None)
             if not hooks._users:
                 hooks._patches.undo()
 
@@ -569,18 +564,14 @@ class Hooks:
         self, run: Callable[..., "asyncio.Future[Any]"], executor: Any, func: Callable[..., Any], *args: Any
     ) -> "asyncio.Future[Any]":
         owner = DEPENDENTS.get()
-        if (owner is None and not WATCHERS.get()) or not _is_threaded(executor, func):
+        if (owner is None and not watchers_of(self._loop)) or not _is_threaded(executor, func):
             return run(executor, func, *args)
-        homes = (
-            current_homes(single=True)
-            if owner is not None and owner.loop is self._loop
-            else _homes_in_blocks()
-        )
+        homes = current_homes() if owner is not None and owner.loop is self._loop else _watched_homes()
         if not homes:
             return run(executor, func, *args)
         call = ThreadCall(self._loop, func, homes)
         for home in homes:
-            home.add_thread(call)
+            home.threads[call] = None
         try:
             if owner is not None and owner.may_pause() and owner.loop is self._loop:
                 future = call.holdable(partial(run, executor), args)
@@ -605,7 +596,7 @@ def _is_threaded(executor: object, function: object) -> bool:
 def _sets_of_command() -> dict[Commands, Offshoots]:
     """The sets to which a command of the running code belongs, with their homes. Raises `ChildProcessError` in a thread that was given up."""
     if (call := _THREAD.own_call()) is None:
-        homes = current_homes(single=True) if asyncio._get_running_loop() is not None else []
+        homes = current_homes() if asyncio._get_running_loop() is not None else []
     elif call.abandoned:
         raise ChildProcessError(
             "the command was not started, because the owner or the work that has started this thread has stopped"
@@ -615,8 +606,7 @@ def _sets_of_command() -> dict[Commands, Offshoots]:
             "the command was not started, because the node of its owner waits for the store"
         )
     else:
-        homes = [*call.homes, *_homes_in_blocks()]  # the thread may run a loop of its own
-    homes = [home.home_of_command() for home in homes]
+        homes = [*call.homes, *_watched_homes()]  # the thread may run a loop of its own
     return {one: home for home in homes for one in home.sets(in_thread=call is not None)}
 
 
@@ -631,13 +621,12 @@ def _interruption() -> Callable[[], bool]:
 @contextmanager
 def _starting(sets: dict[Commands, Offshoots]) -> Generator[None]:
     """An owner's command survives a kill of the node, so the next owner has to wait for the lease."""
-    homes = [home for home in sets.values() if home.delays_takeover()]
-    started = suspend_proofs() if homes else None
+    started = suspend_proofs() if sets else None
     try:
         yield
     finally:
         if started is not None:
-            suspend_proofs(homes[0].has_outside_work)
+            suspend_proofs(next(iter(sets.values())).has_commands)
             started()
 
 
@@ -647,11 +636,8 @@ async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) 
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         transport, protocol = await start(*args, **options)
-        for one, home in sets.items():
+        for one in sets:
             one.add(transport.get_pid(), _interruption())
-            home.note_command(transport.get_pid(), None)
-    for watcher in WATCHERS.get():
-        transport = watcher.follow(transport, protocol)
     return transport, protocol
 
 
@@ -666,7 +652,5 @@ def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: An
         init(command, *args, **options)
         for one in sets:
             one.add(command.pid, _interruption())
-        for home in dict.fromkeys(sets.values()):
-            home.note_command(command.pid, command)
     if (call := _THREAD.own_call()) is not None and (call.abandoned or call.is_paused):  # during the start
         command.kill()

@@ -38,8 +38,7 @@ entry with the leader's `metadata`.
 Limits:
 
 - Threads and requests that were already sent continue after a loss. So let your database check the fence: see `docs/fences.md`.
-- If your block starts a task, a thread or a subprocess, pass `stop_all_tasks=True` to `lock`. Otherwise a task that the block
-  does not await keeps running after a loss.
+- The tasks and subprocesses that a block starts end with it. So open a shared pool before the block.
 - Synchronous code cannot be stopped.
 """
 

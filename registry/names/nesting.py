@@ -21,7 +21,7 @@ from quorate.core.deadlocks.awaiters import asgiref_caller, blocks_thread, tasks
 from quorate.core.runtime.ports import Timer
 from quorate.core.servers.offshoots import WATCHERS, ThreadCall, current_thread_call
 
-from .block_work import timers_of
+from .owned_work import timers_of
 from .sentry import Sentry
 
 log = logging.getLogger("quorate.registry")

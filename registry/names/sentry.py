@@ -6,48 +6,30 @@ loop first resumes the tasks that are ready. So a `Sentry` also puts a callback 
 If the task waits for a future, that callback comes right before the task's. If the task is ready in the turn in which it
 was suspended, as by `sleep(0)`, other callbacks may lie between the two. A pause in one of those is noticed at the next `await`.
 
-The task factory and the loop's hooks tell the sentry what the block starts. `block_work.py` stops that.
+The task factory and the loop's hooks tell the sentry what the block starts. That ends with the block, however the block ends (`owned_work.py`).
 """
 
 import asyncio
 import logging
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from quorate.core import Kernel, Pid
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.scheduling.call_context import CURRENT_PID
-from quorate.core.scheduling.pause import Pause
 from quorate.core.servers.dependents import TaskFactory
-from quorate.core.servers.offshoots import WATCHERS, Hooks, Offshoots
+from quorate.core.servers.offshoots import WATCHERS, Hooks, Offshoots, pid_of
 from quorate.registry.errors import ClaimLost
 
-from .block_work import AGAIN_S, BlockWork, timers_of
 from .claim import Claim
+from .owned_work import AGAIN_S, OwnedWork, timers_of
 
 log = logging.getLogger("quorate.registry")
-
-_INTERRUPTIONS = (asyncio.CancelledError, TimeoutError, KeyboardInterrupt)
 
 
 def lost_in_block(name: object, fence: int, owner: Pid | None = None) -> ClaimLost:
     return ClaimLost(name, fence, owner).with_outcome("unknown")  # any part of the work may be done
-
-
-def _reasons(error: BaseException | None, earlier: BaseException | None) -> Iterator[BaseException]:
-    """An error, the members of its groups, and the errors that they have replaced since `earlier`."""
-    seen = {id(earlier)}
-    stack = [error]
-    while stack:
-        one = stack.pop()
-        if one is not None and id(one) not in seen:
-            seen.add(id(one))
-            yield one
-            stack += [one.__cause__, one.__context__]
-            if isinstance(one, BaseExceptionGroup):
-                stack += one.exceptions
 
 
 class Sentry:
@@ -62,8 +44,6 @@ class Sentry:
         claim: Claim,
         left_s: Callable[[], float],
         leased: Callable[[], bool],
-        *,
-        stop_all_tasks: bool,
     ) -> None:
         task = asyncio.current_task()
         assert task is not None
@@ -74,17 +54,12 @@ class Sentry:
         self._claim = claim
         self._left_s = left_s
         self._leased = lambda: leased() and not claim.forced
-        self._stop_all_tasks = stop_all_tasks
         self._call_later = timers_of(kernel, loop)
-        pid = CURRENT_PID.get()
-        # All that an object has started stops in its pause anyway.
-        self._process = None if pid is None or DEPENDENTS.get() is not None else kernel.find(pid)
+        self._pid = CURRENT_PID.get()  # other processes inherit the block's context, but own their work
         self._earlier = task.cancelling()
-        self._earlier_error = sys.exception()  # the block may be part of a handler
-        self._reasons: list[BaseException] = []  # the interruptions that have ended it, until `end_work`
         self._cancellations = 0
         self.ended = self._warned = False
-        self._work: BlockWork | None = None  # from the first thing that the block starts
+        self._work: OwnedWork | None = None  # from the first thing that the block starts
         self._watches = True  # until the work has ended too, or is left to itself
         on_node = loop is kernel.loop
         self._factory = TaskFactory.of(loop) or TaskFactory(loop, kernel.task_factory if on_node else None)
@@ -112,34 +87,24 @@ class Sentry:
 
     def __call__(self, constructor: Callable[..., Any], steps: Any, **options: Any) -> Any:
         """Create a task that the block has started."""
-        if not asyncio.iscoroutine(steps) or (work := self._work_here()) is None:
+        if not asyncio.iscoroutine(steps) or (work := self._work_of(pid_of(options.get("context")))) is None:
             return constructor(steps, **options)
-        return work.start(partial(constructor, **options), cast(Any, steps))
+        return work.start(partial(constructor, **options), steps)
 
-    def offshoots(self, *, single: bool) -> Offshoots | None:
+    def offshoots(self) -> Offshoots | None:
         """Where a thread or a command that is being started is added."""
-        work = self._work_here()
-        return None if work is None else work.offshoots(single=single)
+        work = self._work_of(CURRENT_PID.get())
+        return None if work is None else work.offshoots
 
-    def follow(self, transport: Any, protocol: object) -> Any:
-        """Observe who waits for a command that the loop has started."""
-        work = self._work_here()
-        return transport if work is None else work.follow(transport, protocol)
-
-    def _work_here(self) -> BlockWork | None:
-        if not self._watches or asyncio._get_running_loop() is not self._loop:
+    def _work_of(self, pid: Pid | None) -> OwnedWork | None:
+        """The block's work, if what this process starts on the running loop belongs to it."""
+        if not self._watches or pid != self._pid or asyncio._get_running_loop() is not self._loop:
             return None
         if self._work is None:
-            self._work = BlockWork(
-                self.kernel,
-                self.task,
-                self._claim.name,
-                self.check,
-                self._leased,
-                stop_all_tasks=self._stop_all_tasks,
-            )
+            who = f"the block of the lock {self._claim.name!r}"
+            self._work = OwnedWork(self.kernel, self._loop, who, self._leased, self._leased)
             if self._cancellations:
-                self._work.lose()
+                self._work.begin_deadline()
         return self._work
 
     def check(self) -> None:
@@ -154,11 +119,7 @@ class Sentry:
         self._timer.cancel()
         self.task.remove_done_callback(self._warn)
         WATCHERS.set(self._around())
-        reasons = [one for one in _reasons(error, self._earlier_error) if isinstance(one, _INTERRUPTIONS)]
-        self._earlier_error = None
-        self._reasons = list(reasons)
-        stops_work = self._work is not None and (bool(reasons) or not self._left_s())
-        if not stops_work or asyncio._get_running_loop() is not self._loop:
+        if self._work is None or asyncio._get_running_loop() is not self._loop:
             self._leave_loop()
         for _ in range(self._cancellations):
             self.task.uncancel()
@@ -173,7 +134,7 @@ class Sentry:
 
     @property
     def has_work(self) -> bool:
-        """After `end`: whether the block was interrupted after it had started something. Then call `end_work`."""
+        """After `end`: whether the block has started something. Then call `end_work`."""
         return self._work is not None
 
     async def end_work(self, error: BaseException | None, release: Callable[[], None]) -> bool:
@@ -188,7 +149,10 @@ class Sentry:
             over.set_result(None)
 
         assert self._work is not None
-        self._work.end(ended, self._reasons, lost=not self._left_s())
+        if (current := asyncio.current_task()) is not None:
+            self._work.spare(current)  # the block may have left its exit to a task of its own
+        if cancelled := self._work.end(ended):
+            self._report(cancelled, is_orderly=error is None and not self._cancellations)
         waited = False
         try:
             if over.done() or not isinstance(error, GeneratorExit):
@@ -199,9 +163,18 @@ class Sentry:
                 over.add_done_callback(lambda _: release())
         return waited
 
+    def _report(self, cancelled: "list[asyncio.Task[Any]]", *, is_orderly: bool) -> None:
+        log.log(
+            logging.WARNING if is_orderly else logging.INFO,
+            "the block of the lock %r has ended, so its task `%s`%s was cancelled. If the task has to finish, await it in the "
+            "block. If other code needs it, as with a shared pool, start it before or after the block [advice]",
+            self._claim.name,
+            getattr(cancelled[0].get_coro(), "__qualname__", cancelled[0].get_name()),
+            f", one of {len(cancelled)}," if len(cancelled) > 1 else "",
+        )
+
     def _leave_loop(self) -> None:
         self._watches = False
-        self._reasons = []
         if self._work is not None:
             self._work.close()
         self._work = None
@@ -225,30 +198,18 @@ class Sentry:
             self._timer = self._call_later(max(left_s, 0.001) if left_s else AGAIN_S, self._ring)
             if not left_s:
                 if self._work is not None:
-                    if self._waits_at_gate():
-                        self._work.take_all()
-                    self._work.lose()
+                    self._work.begin_deadline()
+                    if self._cancellations:  # the block has had its time to end them itself
+                        self._work.cancel_tasks()
                 self._cancellations += 1
                 self.task.cancel()
 
-    def _waits_at_gate(self) -> bool:
-        cell = self._process
-        return cell is not None and cell.gate is not None and isinstance(cell.gate.check(), Pause)
-
-    def _precede(self, woken_by: "asyncio.Future[Any] | None" = None) -> None:
-        if (
-            self._work is not None
-            and self.task.cancelling() > self._earlier
-            and (woken_by is None or woken_by.cancelled())
-        ):
-            self._work.note_waits()
+    def _precede(self, _: object = None) -> None:
         self.check()
         task = self.task
         if self.ended or self._cancellations or task.done() or not hasattr(task, "_fut_waiter"):
             return
         awaited = getattr(task, "_fut_waiter", None)
-        if self._work is not None and woken_by is None and task.cancelling() <= self._earlier:
-            self._work.note_progress()
         if awaited is None or awaited.done():  # its step is queued, so this comes between that and the next
             task.get_loop().call_soon(self._precede)
             return

@@ -9,6 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
+from functools import partial
 from itertools import count
 
 import pytest
@@ -145,297 +146,44 @@ def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join
     run(main())
 
 
-@pytest.mark.parametrize("error", [TimeoutError, KeyError])
-@pytest.mark.parametrize("stop_all_tasks", [False, True])
-def test_a_timeout_ends_commands_that_nobody_awaits_only_if_all_tasks_stop(
-    place, error, stop_all_tasks, caplog
-):
-    run, lock = place
-    commands = []
-
-    async def start():
-        commands.append(subprocess.Popen(["sleep", "600"]))  # noqa: ASYNC220 -- the loop must not reap it
-
-    async def main():
-        with suppress(error):
-            async with lock("x", stop_all_tasks=stop_all_tasks):
-                await start()
-                pool = asyncio.create_task(start())
-                await asyncio.shield(pool)
-                raise error
-
-    try:
-        run(main())
-        assert [one.poll() is None for one in commands] == [error is KeyError or not stop_all_tasks] * 2
-        assert ("keeps running" in caplog.text) == (error is TimeoutError and not stop_all_tasks)
-    finally:
-        for one in commands:
-            one.kill()
-            one.wait()
-
-
-@pytest.mark.parametrize("how", ["wait", "communicate", "read"])
-def test_a_timeout_ends_a_command_unless_it_takes_input(place, how):
+@pytest.mark.parametrize("error", [None, TimeoutError, KeyError])
+def test_the_commands_of_a_block_end_with_it(place, error):
     run, lock = place
 
     async def main():
-        with suppress(TimeoutError):
+        start = partial(asyncio.create_subprocess_exec, "sleep", "20")
+        tunnel = await start()
+        with suppress(TimeoutError, KeyError):
             async with lock("x"):
-                shared = await asyncio.create_subprocess_exec(
-                    "cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE
-                )
-                shared.stdin.write(b"a")
-                await shared.stdout.read(1)
-                reader = asyncio.create_task(shared.stdout.read(1))
-                own = await asyncio.create_subprocess_exec("sleep", "20", stdout=subprocess.PIPE)
-                await asyncio.wait_for(getattr(own.stdout if how == "read" else own, how)(), 0.01)
-        shared.stdin.close()
-        await reader
-        await own.communicate()
-        assert own.returncode < 0 and await shared.wait() == 0
-
-    run(main())
-
-
-async def by_timeout(wait):
-    async with asyncio.timeout(0.01):
-        await wait
-
-
-async def by_wait_for(wait):
-    await asyncio.wait_for(wait, 0.01)
-
-
-async def in_a_group(wait):
-    async with asyncio.timeout(0.01), asyncio.TaskGroup() as group:
-        group.create_task(wait)
-
-
-async def in_a_branch(wait):
-    await asyncio.wait_for(asyncio.gather(asyncio.sleep(20), wait), 0.01)
-
-
-async def in_a_task(wait):
-    await asyncio.create_task(by_wait_for(wait))
-
-
-async def with_a_cleanup(wait):
-    try:
-        await by_wait_for(wait)
-    finally:
-        await asyncio.sleep(0.001)
-
-
-@pytest.mark.parametrize(
-    "limited", [by_timeout, by_wait_for, in_a_group, in_a_branch, in_a_task, with_a_cleanup]
-)
-def test_a_timeout_ends_the_awaited_command_and_leaves_a_tunnel(place, limited, caplog):
-    run, lock = place
-
-    async def main():
-        with suppress(TimeoutError):
-            async with lock("x"):
-                tunnel = await asyncio.create_subprocess_shell("echo; exec sleep 20", stdout=subprocess.PIPE)
-                await tunnel.stdout.readline()
-                with suppress(TimeoutError):  # it has not failed
-                    await limited(tunnel.wait())
-                dump = await asyncio.shield(
-                    asyncio.create_subprocess_exec("sleep", "20", stdin=subprocess.PIPE)
-                )
-                await limited(dump.wait())
+                commands = [await start(), await asyncio.create_task(start())]
+                of_thread = await asyncio.to_thread(subprocess.Popen, ["sleep", "20"])
+                if error:
+                    raise error
         tunnel.kill()
-        await tunnel.communicate()
-        dump.stdin.close()
-        await dump.wait()
-        assert (tunnel.returncode, dump.returncode) == (-signal.SIGKILL, -signal.SIGTERM)
-        assert f"Its subprocess {tunnel.pid} keeps running" in caplog.text
+        assert [of_thread.poll()] + [await one.wait() for one in commands] == [-signal.SIGTERM] * 3
+        assert await tunnel.wait() == -signal.SIGKILL
 
     run(main())
 
 
-@pytest.mark.parametrize("how", ["wait", "communicate"])
-@pytest.mark.parametrize("started_by_the_thread", [False, True])
-def test_a_timeout_ends_the_command_that_a_thread_waits_for_and_leaves_a_tunnel(
-    patient, how, started_by_the_thread
-):
-    commands, timed_out = [], threading.Event()
-
-    def start():
-        commands.extend(subprocess.Popen(["sleep", "20"]) for _ in range(2))
-
-    async def main():
-        loop = asyncio.get_running_loop()
-
-        def work():
-            if started_by_the_thread:
-                start()
-            loop.call_soon_threadsafe(limit.reschedule, 0)
-            timed_out.wait()
-            getattr(commands[1], how)()
-
-        with suppress(TimeoutError):
-            async with patient.lock("x"), asyncio.timeout(None) as limit:
-                if not started_by_the_thread:
-                    await asyncio.to_thread(start)
-                try:
-                    await asyncio.to_thread(work)
-                finally:
-                    timed_out.set()
-
-    asyncio.run(main())
-    commands[0].kill()
-    assert [one.wait() for one in commands] == [-signal.SIGKILL, -signal.SIGTERM]
-
-
-def test_the_tunnel_of_a_thread_that_outlasts_the_exit_deadline_goes_on(cluster, caplog):
-    tunnels, done = [], threading.Event()
-
-    async def main():
-        loop = asyncio.get_running_loop()
-
-        def work():
-            tunnels.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
-            loop.call_soon_threadsafe(limit.reschedule, 0)
-            done.wait()
-
-        with suppress(TimeoutError):
-            async with cluster.lock("x"), asyncio.timeout(None) as limit:
-                await asyncio.to_thread(work)
-        done.set()
-
-    asyncio.run(main())
-    tunnels[0].communicate()
-    assert tunnels[0].returncode == 0 and "keeps running" in caplog.text
-
-
-async def probed_in_a_branch(tunnel, work):
-    async def probe():
-        with suppress(TimeoutError):
-            await by_wait_for(tunnel.wait())
-        probed.set()
-
-    async def later():
-        await probed.wait()
-        await work()
-
-    probed = asyncio.Event()
-    await asyncio.gather(probe(), later())
-
-
-async def ready_or_dead(tunnel, work):
-    exit_, line = asyncio.create_task(tunnel.wait()), asyncio.create_task(tunnel.stdout.readline())
-    await asyncio.wait([exit_, line], return_when=asyncio.FIRST_COMPLETED)
-    exit_.cancel()
-    await work()
-
-
-async def no_longer_watched(tunnel, work):
-    exit_ = asyncio.create_task(tunnel.wait())
-    await tunnel.stdout.readline()
-    exit_.cancel()
-    await work()
-
-
-async def watched(tunnel, work):
-    tasks = [asyncio.create_task(tunnel.wait()), asyncio.create_task(work())]
-    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-
-
-@pytest.mark.parametrize("use", [probed_in_a_branch, ready_or_dead, no_longer_watched, watched])
-def test_a_timeout_leaves_a_tunnel_whose_exit_the_block_has_only_watched(place, use):
+def test_a_timeout_ends_the_command_that_a_thread_waits_for(place):
     run, lock = place
+    codes = []
 
     async def main():
-        async def work():
-            limit.reschedule(asyncio.get_running_loop().time() + 0.01)
-            await asyncio.Event().wait()
+        loop = asyncio.get_running_loop()
+
+        def work():
+            with subprocess.Popen(["sleep", "20"]) as command:
+                loop.call_soon_threadsafe(limit.reschedule, 0)
+                codes.append(command.wait())
 
         with suppress(TimeoutError):
             async with lock("x"), asyncio.timeout(None) as limit:
-                tunnel = await asyncio.create_subprocess_shell("echo; exec sleep 20", stdout=subprocess.PIPE)
-                await use(tunnel, work)
-        tunnel.kill()
-        await tunnel.communicate()
-        assert tunnel.returncode == -signal.SIGKILL
+                await asyncio.to_thread(work)
+        assert codes == [-signal.SIGTERM]
 
     run(main())
-
-
-def test_a_timeout_ends_a_command_whose_whole_output_is_awaited(place):
-    run, lock = place
-
-    async def main():
-        with suppress(TimeoutError):
-            async with lock("x"):
-                command = await asyncio.create_subprocess_exec(
-                    "sleep", "20", stdin=subprocess.PIPE, stdout=subprocess.PIPE
-                )
-                await by_timeout(command.communicate())
-        command.stdin.close()
-        assert await command.wait() < 0
-
-    run(main())
-
-
-def test_a_timeout_ends_a_command_that_is_being_fed(place):
-    run, lock = place
-
-    async def main():
-        with suppress(TimeoutError):
-            async with lock("x"):
-                command = await asyncio.create_subprocess_exec("sleep", "20", stdin=subprocess.PIPE)
-                command.stdin.write(bytes(8_000_000))
-                await asyncio.wait_for(command.stdin.drain(), 0.01)
-        assert await command.wait() < 0
-
-    run(main())
-
-
-def test_a_timeout_leaves_the_helper_of_an_awaited_thread_alone(patient, caplog):
-    helpers, done = [], threading.Event()
-
-    async def main():
-        loop = asyncio.get_running_loop()
-
-        def work():
-            helpers.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
-            loop.call_soon_threadsafe(limit.reschedule, 0)
-            done.wait()
-
-        with suppress(TimeoutError):
-            async with patient.lock("x"), asyncio.timeout(None) as limit:
-                try:
-                    await asyncio.to_thread(work)
-                finally:
-                    done.set()
-
-    asyncio.run(main())
-    helpers[0].communicate()
-    assert helpers[0].returncode == 0 and "keeps running" in caplog.text
-
-
-def test_a_task_that_goes_on_after_a_timeout_keeps_its_commands(patient):
-    async def main():
-        helper = asyncio.Future()
-        loop = asyncio.get_running_loop()
-
-        def run_first():
-            with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as command:
-                loop.call_soon_threadsafe(helper.set_result, command)
-                return command.wait()
-
-        async def work():
-            first = await asyncio.to_thread(run_first)
-            return [first, await asyncio.to_thread(subprocess.call, ["sleep", "0.1"])]
-
-        with pytest.raises(TimeoutError):
-            async with patient.lock("x"):
-                await asyncio.wait([task := asyncio.create_task(work())], timeout=0)
-                loop.call_soon((await helper).stdin.close)
-                raise TimeoutError
-        assert await task == [0, 0]
-
-    asyncio.run(main())
 
 
 async def waits_in_vain(work):
@@ -478,37 +226,6 @@ def test_a_block_keeps_its_lock_for_a_thread_that_a_timeout_has_left(patient, jo
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("connects", [False, True])
-def test_a_task_that_may_be_shared_goes_on_after_another_timeout_with_a_warning(patient, caplog, connects):
-    async def main():
-        closed = asyncio.Event()
-        with suppress(TimeoutError):
-            async with patient.lock("x"):
-                reader = asyncio.create_task(closed.wait())
-                if connects:
-                    ready = asyncio.create_task(asyncio.sleep(0))
-                    await asyncio.wait([reader, ready], timeout=60, return_when=asyncio.FIRST_COMPLETED)
-                raise TimeoutError
-        closed.set()
-        assert await reader and "keeps running" in caplog.text
-
-    asyncio.run(main())
-
-
-def test_a_timeout_leaves_background_threads_alone(cluster):
-    async def main():
-        loop, done = asyncio.get_running_loop(), threading.Event()
-        with ThreadPoolExecutor(1) as pool:
-            with suppress(TimeoutError):
-                async with cluster.lock("x"), asyncio.timeout(0):
-                    calls = [loop.run_in_executor(pool, done.wait) for _ in range(2)]
-                    await asyncio.shield(calls[1])
-            done.set()
-            assert all(await asyncio.gather(*calls))
-
-    asyncio.run(main())
-
-
 def test_a_forced_release_kills_a_command_immediately(patient):
     async def main():
         registry = patient.node.registry
@@ -518,7 +235,9 @@ def test_a_forced_release_kills_a_command_immediately(patient):
                     "trap '' TERM; echo; exec sleep 20", stdout=subprocess.PIPE
                 )
                 await command.stdout.readline()
-                release = asyncio.create_task(NameSurvey(registry).release("x", claim.fence, force=True))
+                release = asyncio.create_task(
+                    NameSurvey(registry).release("x", claim.fence, force=True), context=Context()
+                )
                 await command.wait()
         await release
         await command.communicate()
@@ -542,7 +261,7 @@ def test_a_command_delays_a_takeover_only_until_its_block_has_ended(patient):
                     await command.wait()
             assert any(runs() for runs in suspensions)
         remains = any(runs() for runs in suspensions)
-        await command.communicate(b"\n")
+        await command.communicate()
         assert not remains
 
     PROOFS.add(suspend)
@@ -587,7 +306,7 @@ def test_nesting_is_refused_between_synchronous_and_asynchronous_code(patient, m
     async def view():
         loop = asyncio.get_running_loop()
         async with patient.lock("x"):
-            background = asyncio.create_task(asyncio.to_thread(helper))
+            background = asyncio.create_task(asyncio.to_thread(helper), context=Context())
             for inner in (helper, sync_to_async(helper), lambda: loop.run_in_executor(None, helper)):
                 with pytest.raises(RuntimeError, match="already"):
                     await inner()
@@ -638,10 +357,3 @@ def test_a_thread_does_not_get_its_lock_back_when_the_session_resumes():
                 other.submit(cluster.lock("x", wait_s=0).__enter__).result()
         with cluster.lock("x") as later:
             assert later.fence > claim.fence and cluster.node.store.session.losses == 0
-
-
-def test_a_plain_with_says_that_it_cannot_stop_its_work(cluster):
-    expected = pytest.warns(RuntimeWarning, match="stop_all_tasks has no effect.*`async with`")
-    with expected as caught, cluster.lock("x", stop_all_tasks=True) as claim:
-        assert claim.valid()
-    assert [one.filename for one in caught] == [__file__]

@@ -1,7 +1,8 @@
 """Locks, and the queue that they share with standbys."""
 
 import asyncio
-from contextlib import AsyncExitStack, aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, nullcontext, suppress
+from contextvars import Context
 
 import anyio
 import pytest
@@ -46,7 +47,8 @@ async def hold(lock, body=turns):
 
 
 async def begun(names, work):
-    task = asyncio.ensure_future(work)
+    """Start a task that belongs to no block."""
+    task = asyncio.create_task(work, context=Context())
     await names.clock.pass_time(0.01)
     return task
 
@@ -212,8 +214,6 @@ def test_the_tasks_of_a_block_only_clean_up_after_a_pause(join, times_out):
                         await asyncio.sleep(0)
                 steps.append("went on")
             finally:
-                if not times_out:
-                    await turns()
                 steps.append("cleaned up")
 
         with pytest.raises(ClaimLost):
@@ -239,76 +239,87 @@ def test_the_tasks_of_anyio_take_no_step_after_a_pause():
     play(scenario)
 
 
-@pytest.mark.parametrize("stop_all_tasks", [False, True])
-def test_the_worker_of_a_shared_pool_survives_a_loss_unless_all_tasks_stop(stop_all_tasks, caplog):
+@pytest.mark.parametrize("error", [None, KeyError, TimeoutError, ClaimLost])
+def test_the_tasks_of_a_block_end_with_it_and_before_the_release(error, caplog):
     async def scenario(names):
-        jobs = asyncio.Queue()
+        held = []
 
-        async def serve():
-            return await jobs.get()
-
-        with pytest.raises(ClaimLost):
-            async with names["c"].lock("x", stop_all_tasks=stop_all_tasks):
-                worker = await begun(names, serve())
-                jobs.put_nowait("job")
-                names.clock.skip(TIMING.session_ttl_s)
-                await jobs.join()
-        assert worker.cancelled() if stop_all_tasks else await worker == "job"
-        assert ("serve" in caplog.text) != stop_all_tasks
-
-    play(scenario)
-
-
-@pytest.mark.parametrize(
-    ("join", "stop_all_tasks"), [(asyncio.wait, True), (lambda tasks: asyncio.gather(*tasks), False)]
-)
-def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join, stop_all_tasks):
-    async def scenario(names):
-        async def slow():
+        async def upload():
             try:
                 await forever()
             finally:
                 await turns()
+                held.append(claim.valid())
 
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(None) as limit, names["a"].lock("x", stop_all_tasks=stop_all_tasks):
-                tasks = [asyncio.create_task(one) for one in (forever(), slow())]
-                await turns()
-                limit.reschedule(0)
-                await join(tasks)
-        assert all(one.cancelled() for one in tasks)
+        async def parent():
+            tasks.append(asyncio.create_task(forever()))
+
+        factory = asyncio.get_running_loop().get_task_factory()
+        with pytest.raises(error) if error else nullcontext():
+            async with names["c"].lock("x") as claim:
+                tasks = [asyncio.create_task(upload())]
+                await asyncio.create_task(parent())
+                if error is ClaimLost:
+                    names.clock.skip(TIMING.session_ttl_s)
+                    await forever()
+                if error:
+                    raise error
+        assert [one.cancelled() for one in tasks] == [True, True]
+        assert held == ([] if error is ClaimLost else [True])
+        assert ("upload`, one of 2, was cancelled" in caplog.text) == (error is None)
+        assert asyncio.get_running_loop().get_task_factory() is factory
 
     play(scenario)
 
 
-@pytest.mark.parametrize("how", ["plain", "in a task", "in a group", "translated", "raised"])
-def test_a_timeout_cancels_no_task_that_asyncio_leaves_running(how, caplog):
+def test_a_failed_branch_of_a_gather_leaves_no_other_to_the_next_holder():
     async def scenario(names):
-        tasks = []
+        async def fail():
+            raise KeyError
 
-        async def work():
-            tasks.append(asyncio.create_task(forever()))
-            if how == "raised":
-                await asyncio.wait(tasks, timeout=0)
-                await turns()
-                raise TimeoutError
-            try:
-                async with asyncio.timeout(0):
-                    await asyncio.wait(tasks)
-            finally:
-                if how == "translated":
-                    raise KeyError
-
-        with pytest.raises((TimeoutError, KeyError, ExceptionGroup)):
+        with pytest.raises(KeyError):
             async with names["a"].lock("x"):
-                reader = asyncio.create_task(forever())
-                await asyncio.wait(
-                    [reader, asyncio.create_task(turns())], return_when=asyncio.FIRST_COMPLETED
-                )
-                await {"in a task": asyncio.gather, "in a group": in_group}.get(how, lambda one: one)(work())
-        assert not tasks[0].cancelling() and not reader.cancelling()
-        assert "`, one of 2, keeps running without the lock" in caplog.text
-        assert tasks[0].cancel() and reader.cancel()
+                await asyncio.gather(other := asyncio.create_task(forever()), fail())
+        assert other.cancelled()
+
+    play(scenario)
+
+
+def test_a_task_ends_with_the_innermost_block_that_has_started_it():
+    async def scenario(names):
+        async with names["a"].lock("x"):
+            outer = asyncio.create_task(forever())
+            async with names["a"].lock("y"):
+                inner = asyncio.create_task(forever())
+            assert inner.cancelled() and not outer.cancelling()
+        assert outer.cancelled()
+
+    play(scenario)
+
+
+def test_a_block_can_leave_its_exit_to_a_task_of_its_own():
+    async def scenario(names):
+        lock = names["a"].lock("x")
+        await lock.__aenter__()
+        await asyncio.create_task(lock.__aexit__(None, None, None))
+        await hold(names["b"].lock("x", wait_s=0))
+
+    play(scenario)
+
+
+def test_a_library_finishes_a_release_that_the_block_has_begun():
+    async def scenario(names):
+        done, stack = asyncio.Event(), AsyncExitStack()
+        stack.push_async_callback(done.wait)
+
+        async def body():
+            tasks.append(asyncio.create_task(stack.aclose()))
+
+        tasks = []
+        holder = await begun(names, hold(names["a"].lock("x"), body))
+        assert not holder.done()
+        done.set()
+        await asyncio.gather(holder, *tasks)
 
     play(scenario)
 
@@ -350,21 +361,20 @@ def test_a_cancelled_block_keeps_its_lock_until_a_stubborn_task_is_abandoned(aga
     play(scenario)
 
 
-@pytest.mark.parametrize("lost", [False, True])
-def test_background_tasks_outlive_a_block_and_the_task_factory_does_not(lost):
+class Poller(GenServer):
+    def __init__(self):
+        self.task = asyncio.create_task(forever())
+
+    def polls(self):
+        return not self.task.done()
+
+
+def test_a_process_and_a_task_of_no_owner_outlive_a_block():
     async def scenario(names):
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
-        factory = loop.get_task_factory()
-        with suppress(ClaimLost):
-            async with names["c"].lock("x"):
-                tasks = [asyncio.create_task(done.wait()) for _ in range(2)]
-                tasks.append(await begun(names, hold(names["a" if lost else "c"].lock("x"))))
-                if lost:
-                    tasks.pop().cancel()
-                    names.clock.skip(TIMING.session_ttl_s)
-                    await asyncio.shield(tasks[0])
-        done.set()
-        assert all(await asyncio.gather(*tasks)) and loop.get_task_factory() is factory
+        async with names["c"].lock("x"):
+            ref = await names.nodes["c"].start(Poller)
+            task = asyncio.create_task(forever(), context=Context())
+        assert await ref.call(Poller.polls) and task.cancel()
 
     play(scenario)
 
