@@ -40,7 +40,7 @@ ON_USE = """
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
     registry.names.replacements registry.placement.forecast registry.state.stores.acceptance registry.state.stores.address watchdog.keeper
     operations.names registry.names.survey registry.names.standbys registry.names.lock registry.names.sentry
-    registry.names.owned_work registry.names.nesting
+    registry.names.nesting
     registry.objects.durable.way_back registry.singletons.entities.imports registry.singletons.entities.lines
 """
 

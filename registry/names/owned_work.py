@@ -127,6 +127,7 @@ class OwnedWork:
     def close(self) -> None:
         """Leave what still runs to itself."""
         self._is_over = True
+        self.offshoots.changed = None  # it leads back to this object
         for timer in (self._deadline, self._next_look):
             if timer is not None:
                 timer.cancel()
