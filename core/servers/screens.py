@@ -39,7 +39,7 @@ class Screen(Protocol):
     def begins(self, request: Request) -> None:
         """The server begins a call or a cast. The screen may put a `ScreenedCaller` in place of its caller."""
 
-    def give(self, caller: "ScreenedCaller", answer: Answer) -> None:
+    def give(self, answer: Answer) -> None:
         """Take over an answer. The answers to one caller have to keep their order."""
 
 
@@ -65,7 +65,7 @@ class ScreenedCaller:
             self._caller.fail(error)
 
     def give(self, answer: Answer) -> None:
-        self.screen.give(self, answer)
+        self.screen.give(answer)
 
     def ticket(self, here: Pid) -> Ticket | None:
         return ticket_of(self._caller, here)

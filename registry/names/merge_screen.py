@@ -8,23 +8,17 @@ If the process has exited by then, the call fails with an unknown outcome. Two k
 
 - Those of a merge of this process: calls with its mark in their chain, and local calls through the `Ref` that `merge` was given.
 - Those by an available name that the process still owns. If it loses that name too, the merge for that name comes after them.
-
-A merge may need an answer that is not known as its own, such as that to a helper's read. So a hold *gives way* when an answer has
-waited too long. `merge_runs.py` then repeats the merge.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextvars import Context
-from dataclasses import dataclass, field
-from math import inf
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from quorate.core import CalleeExited, Cell, Pid, Ref, Request, sleep
 from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.status import ALIVE
-from quorate.core.runtime.ports import Timer
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
 from quorate.core.servers.channel import Outlet
 from quorate.core.servers.control import SystemTask
@@ -43,12 +37,7 @@ class Hold:
     """Keeps answers back for one run of a merge. Answers are numbered in the order in which they are withheld."""
 
     key: bytes  # of the name
-    patience_s: float  # for which an answer may wait
     first: int  # the number of the first answer that waits for it
-    earlier: set[ScreenedCaller] = field(default_factory=set)  # of the calls in progress when it began
-    owes_earlier: bool = False  # it has kept back an answer to one of them
-    gave_way: bool = False  # the process may have acknowledged a change that the run has missed
-    timer: Timer | None = None
 
 
 class _Merging(CallContext):
@@ -138,21 +127,19 @@ class MergeScreen:
         while self.is_alive() and cell.reentrant_calls() + cell.owed_answers() and clock.monotonic() < until:
             await sleep(clock, POLL_S)
 
-    def hold(self, key: bytes, patience_s: float) -> Hold:
+    def hold(self, key: bytes) -> Hold:
         """Withhold answers from now on, also those to the calls in progress."""
-        hold = Hold(key, patience_s, self.withheld)
+        hold = Hold(key, self.withheld)
         self._holds[hold] = None
         for request in self._in_progress():
-            if not self._is_own(request) and (caller := self._screen(request)) is not None:
-                hold.earlier.add(caller)
+            if not self._is_own(request):
+                self._screen(request)
         return hold
 
     def end(self, hold: Hold) -> None:
         """Release the answers that wait only for this hold. If the process has exited, their calls fail."""
         if hold in self._holds:
             del self._holds[hold]
-            if hold.timer is not None:
-                hold.timer.cancel()
             self._exited = not self.is_alive()
             self._kernel.in_slices(self._release())
 
@@ -168,14 +155,7 @@ class MergeScreen:
         if self._holds and not (is_for_other_name or self._is_own(request)):
             self._screen(request)
 
-    def give(self, caller: ScreenedCaller, answer: Answer) -> None:
-        for hold in list(self._holds):
-            hold.owes_earlier = hold.owes_earlier or caller in hold.earlier
-            if hold.patience_s == 0:
-                self._give_way(hold)
-            elif hold.timer is None and hold.patience_s != inf:
-                call_later = self._kernel.clock.call_later
-                hold.timer = Context().run(call_later, hold.patience_s, self._give_way, hold)
+    def give(self, answer: Answer) -> None:
         if self._holds or self._answers:
             self._answers.append((self.withheld, answer))
             self.withheld += 1
@@ -193,26 +173,19 @@ class MergeScreen:
         caller = request.caller.opener if type(request.caller) is Outlet else request.caller
         return self._mark in request.chain or (type(caller) is PendingCall and caller.target is self._address)
 
-    def _screen(self, request: Request) -> ScreenedCaller | None:
-        """Have the answers to a call come to `give`. Returns None for a cast."""
+    def _screen(self, request: Request) -> None:
+        """Have the answers to a call come to `give`. A cast has none."""
         caller = request.caller
-        if caller is None:
-            return None
         if type(caller) is Outlet:
-            caller.opener = screened = self._screened(caller.opener)
-        else:
-            request.caller = screened = self._screened(caller)
-        return screened
+            caller.opener = self._screened(caller.opener)
+        elif caller is not None:
+            request.caller = self._screened(caller)
 
     def _screened(self, caller: Caller) -> ScreenedCaller:
         if type(caller) is not ScreenedCaller:
             return ScreenedCaller(self._kernel, caller, self)
         caller.screen = self  # it may date from an earlier conflict
         return caller
-
-    def _give_way(self, hold: Hold) -> None:
-        hold.gave_way = self.is_alive()
-        self.end(hold)
 
     def _release(self) -> Iterator[None]:
         answers = self._answers

@@ -11,13 +11,13 @@ import pytest
 from quorate import (
     CalleeExited,
     CallTimeout,
-    ConfigError,
     ConflictLost,
     Exit,
     From,
     Name,
     NoProcess,
     Ref,
+    RemoteError,
     reentrant,
 )
 from quorate.jepsen_like import Simulation
@@ -190,42 +190,34 @@ class Conflict:
 
 @pytest.mark.parametrize("short", ["n1", "n2", "n3"])
 @pytest.mark.parametrize(
-    ("merge", "strict", "runs"),
-    [(taking(0.3), False, 1), (closing(1.5), False, 1), (taking(4), False, 2), (taking(12), True, 1)],
+    "merge",
+    [taking(0.3), closing(1.5), taking(4), taking(12)],
     ids=["fast", "closing", "slow", "slower than a call"],
 )
 @with_carts
 async def test_the_winner_gets_all_that_was_acknowledged_through_a_kept_ref(
-    sim: Simulation, short: str, merge: Merge, strict: bool, runs: int, caplog: pytest.LogCaptureFixture
+    sim: Simulation, short: str, merge: Merge, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(merge, strict_merge=strict)
+    conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
     acknowledged = await conflict.write(short)
     assert {"old", *acknowledged} <= set(await conflict.result())
-    assert conflict.runs == runs and not alive(sim, conflict.loser) and not losses(caplog)
+    assert conflict.runs == 1 and not alive(sim, conflict.loser) and not losses(caplog)
 
 
-@pytest.mark.parametrize("strict", [False, True])
-@pytest.mark.parametrize("closes", [False, True])
+@pytest.mark.long
 @with_carts
-async def test_a_last_run_that_releases_answers_is_logged_and_a_strict_merge_releases_none(
-    sim: Simulation, closes: bool, strict: bool, caplog: pytest.LogCaptureFixture
+async def test_a_merge_that_hangs_is_cancelled_and_its_next_run_gets_what_was_acknowledged(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def slower_each_time(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await taking(3.5 * conflict.runs)(loser, winner)
+    async def hangs_once(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await taking(1000 if conflict.runs == 1 else 0)(loser, winner)
 
-    conflict = await Conflict(sim).prepare(closing(3.5) if closes else slower_each_time, strict_merge=strict)
+    conflict = await Conflict(sim).prepare(hangs_once)
     await conflict.begin()
-    acknowledged = await conflict.write("n1")
-    await sim.run_for(1)
-    assert bool(acknowledged) is not strict
-    assert ["strict_merge=True" in loss for loss in losses(caplog)] == ([] if strict else [True])
-
-
-@with_carts
-async def test_strict_merge_needs_a_merge(sim: Simulation) -> None:
-    with pytest.raises(ConfigError, match="pass merge too"):
-        await sim.start("n1", sim.node("n1").registry.whereis_or_start(CART, strict_merge=True))
+    await sim.start("n2", conflict.loser.within(None).call(Cart.add, "held"))
+    assert await conflict.result() == ["old", "held"] and not alive(sim, conflict.loser)
+    assert "cancelled after 60 s" in caplog.text and not losses(caplog)
 
 
 @with_carts
@@ -241,23 +233,27 @@ async def test_the_merges_read_comes_after_earlier_casts(sim: Simulation) -> Non
     assert await conflict.result() == ["old", "buffered"] and conflict.runs == 1
 
 
-@pytest.mark.parametrize(
-    ("method", "seconds", "runs"),
-    [
-        (Cart.add_slowly, 3, 1),
-        (Cart.add_later, 0.5, 1),
-        (Cart.add_later, 1.2, 2),
-        (Cart.add_deferred, 1.2, 2),
-    ],
-)
+@pytest.mark.parametrize(("method", "seconds"), [(Cart.add_slowly, 3), (Cart.add_later, 0.5)])
 @with_carts
 async def test_a_call_that_began_before_the_merge_is_answered_and_merged(
-    sim: Simulation, method: Any, seconds: float, runs: int
+    sim: Simulation, method: Any, seconds: float
 ) -> None:
     conflict = await Conflict(sim).prepare(taking(0.6))
     call = await conflict.begin_during(lambda: conflict.loser.call(method, "slow", seconds))
     await call
-    assert await conflict.result() == ["old", "slow"] and conflict.runs == runs
+    assert await conflict.result() == ["old", "slow"] and conflict.runs == 1
+
+
+@pytest.mark.parametrize("method", [Cart.add_later, Cart.add_deferred])
+@with_carts
+async def test_an_earlier_call_that_ends_during_the_merge_is_not_acknowledged(
+    sim: Simulation, method: Any
+) -> None:
+    conflict = await Conflict(sim).prepare(taking(0.6))
+    call = await conflict.begin_during(lambda: conflict.loser.call(method, "slow", 1.2))
+    with pytest.raises(CalleeExited, match="outcome is unknown"):
+        await call
+    assert await conflict.result() == ["old"] and conflict.runs == 1
 
 
 @with_carts
@@ -305,11 +301,15 @@ async def test_a_write_from_the_merge_of_another_process_is_not_acknowledged(sim
 
 
 @with_carts
-async def test_a_write_from_the_winner_is_merged(sim: Simulation, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_write_from_the_winner_is_not_acknowledged(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
     conflict = await Conflict(sim).prepare(taking(0.5))
     await conflict.begin()
-    await sim.start("n1", conflict.winner.call(Cart.add_to, conflict.kept("n1"), "gift"))
-    assert await conflict.result() == ["old", "gift"] and not losses(caplog)
+    with pytest.raises(RemoteError, match="CallTimeout"):
+        await sim.start("n1", conflict.winner.within(20).call(Cart.add_to, conflict.kept("n1"), "gift"))
+    await sim.run_for(2)
+    assert "old" in await sim.start("n1", sim.node("n1").named(CART).call(Cart.read)) and not losses(caplog)
 
 
 @pytest.mark.parametrize("notifies", [False, True])
@@ -407,22 +407,36 @@ async def test_the_merges_own_calls_are_answered_while_others_wait(
     assert "old" in await conflict.result() and conflict.runs == 1 and not losses(caplog)
 
 
-@pytest.mark.parametrize(("short", "limit_s", "runs"), [("n2", 2, 1), ("n3", None, 2), ("n3", 2, 4)])
-@with_carts
-async def test_a_merge_can_leave_its_work_to_a_helper(
-    sim: Simulation, short: str, limit_s: float | None, runs: int
-) -> None:
+def through(sim: Simulation, mover: Ref[Cart], limit_s: float | None = None) -> Merge:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
         helper.cast(Cart.move, loser, winner)
         async with asyncio.timeout(limit_s):
             await helper.call(Cart.place)
 
-    mover = await sim.start(short, sim.node(short).start(Cart))
-    conflict = await Conflict(sim).prepare(merge)
+    return merge
+
+
+@with_carts
+async def test_a_merge_can_leave_its_work_to_a_helper_on_its_node(sim: Simulation) -> None:
+    mover = await sim.start("n2", sim.node("n2").start(Cart))
+    conflict = await Conflict(sim).prepare(through(sim, mover))
     await conflict.begin()
-    assert await conflict.result() == ["old"] and conflict.runs == runs
+    assert await conflict.result() == ["old"] and conflict.runs == 1
     assert alive(sim, mover) and not alive(sim, conflict.loser)
+
+
+@pytest.mark.parametrize("limit_s", [None, 2])
+@with_carts
+async def test_a_merge_whose_helper_gets_no_answer_fails_with_its_cure_and_loses_nothing(
+    sim: Simulation, limit_s: float | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    mover = await sim.start("n3", sim.node("n3").start(Cart))
+    conflict = await Conflict(sim).prepare(through(sim, mover, limit_s))
+    await conflict.begin()
+    await sim.run_for(7)
+    assert "let it call the loser itself" in caplog.text
+    assert alive(sim, conflict.loser) and not losses(caplog)
 
 
 @with_carts
@@ -436,7 +450,7 @@ async def test_a_merge_that_raises_is_logged_as_a_loss(
     conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
     await conflict.write("n3")
-    assert conflict.runs == 2 and ["has raised" in loss for loss in losses(caplog)] == [True]
+    assert conflict.runs == 1 and ["has raised" in loss for loss in losses(caplog)] == [True]
 
 
 @with_carts
@@ -470,7 +484,7 @@ async def test_a_loser_that_gets_its_name_back_answers_the_waiting_call(sim: Sim
 @pytest.mark.parametrize("short", ["n2", "n3"])
 @with_carts
 async def test_a_loser_answers_calls_by_its_other_name(sim: Simulation, short: str) -> None:
-    conflict = await Conflict(sim).prepare(taking(1000), strict_merge=True)
+    conflict = await Conflict(sim).prepare(taking(1000))
     await sim.start("n2", sim.node("n2").registry.register(OTHER, conflict.loser))
     await conflict.begin()
     assert await sim.start(short, sim.node(short).named(OTHER).call(Cart.add, "new")) == 2
@@ -481,31 +495,14 @@ async def test_a_loser_answers_calls_by_its_other_name(sim: Simulation, short: s
 async def test_the_merges_of_one_process_do_not_disturb_each_other(
     sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(taking(1), strict_merge=True)  # together, they take 4 s
+    conflict = await Conflict(sim).prepare(taking(1))  # together, they take 4 s
     for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
         names = [(f"name {number}", ref) for number in range(350)]
         register = sim.node(short).registry.register_many
-        await sim.start(short, register(names, scope="available", merge=merge_numbers, strict_merge=True))
+        await sim.start(short, register(names, scope="available", merge=merge_numbers))
     await conflict.begin()
     acknowledged = await conflict.write("n2")
     assert set(acknowledged) <= set(await conflict.result()) and not losses(caplog)
-
-
-@with_carts
-async def test_a_helpers_call_does_not_time_out_beside_other_work_of_the_merge(sim: Simulation) -> None:
-    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await loser.call(Cart.read)
-        helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
-        helper.cast(Cart.move, loser, winner)
-        await helper.within(20).call(Cart.place)
-        await asyncio.sleep(1)
-
-    mover = await sim.start("n3", sim.node("n3").start(Cart))
-    conflict = await Conflict(sim).prepare(merge)
-    await conflict.begin()
-    assert await conflict.result() == ["old"]
-    await sim.run_for(10)
-    assert alive(sim, mover) and not alive(sim, conflict.loser)
 
 
 @with_carts
@@ -517,55 +514,24 @@ async def test_answers_wait_while_the_merge_of_another_name_is_repeated(sim: Sim
         if errors:
             raise errors.pop()
 
-    conflict = await Conflict(sim).prepare(taking(0.3), strict_merge=True)
+    conflict = await Conflict(sim).prepare(taking(0.3))
     for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
         registry = sim.node(short).registry
-        await sim.start(short, registry.register(OTHER, ref, merge=merge_nothing, strict_merge=True))
+        await sim.start(short, registry.register(OTHER, ref, merge=merge_nothing))
     await conflict.begin()
     acknowledged = await conflict.write("n2")
     assert set(acknowledged) <= set(await conflict.result()) and not errors
 
 
 @with_carts
-async def test_a_merge_that_has_ended_does_not_block_the_helper_of_another(sim: Simulation) -> None:
-    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await asyncio.sleep(1)
-        helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
-        helper.cast(Cart.move, loser, winner)
-        await helper.within(20).call(Cart.place)
-
-    mover = await sim.start("n3", sim.node("n3").start(Cart))
-    conflict = await Conflict(sim).prepare(taking(0))
-    for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
-        await sim.start(short, sim.node(short).registry.register(OTHER, ref, merge=merge))
-    await conflict.begin()
-    await sim.run_for(20)
-    assert alive(sim, mover) and not alive(sim, conflict.loser)
-
-
-@with_carts
-async def test_the_merges_of_a_process_are_all_strict_or_none_is(sim: Simulation) -> None:
-    conflict = await Conflict(sim).prepare(taking(0), strict_merge=True)
-    registry, ref = sim.node("n2").registry, conflict.loser
-    for replace in (False, True):
-        with pytest.raises(ConfigError, match="same strict_merge"):
-            await sim.start("n2", registry.register(OTHER, ref, merge=taking(0), replace=replace))
-    assert registry.peek(OTHER).value is None
-    await sim.start("n2", registry.register(OTHER, ref))
-    await sim.start("n2", registry.register(CART, ref, merge=taking(0)))
-    with pytest.raises(ConfigError, match="same strict_merge"):
-        await sim.start("n2", registry.register(OTHER, ref, merge=taking(0), strict_merge=True))
-
-
-@with_carts
-async def test_a_strict_merge_that_has_ended_withholds_answers_during_a_slow_one(sim: Simulation) -> None:
+async def test_a_merge_that_has_ended_withholds_answers_during_a_slow_one(sim: Simulation) -> None:
     async def merge_slowly(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         await asyncio.sleep(6)
 
-    conflict = await Conflict(sim).prepare(taking(0), strict_merge=True)
+    conflict = await Conflict(sim).prepare(taking(0))
     for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
         registry = sim.node(short).registry
-        await sim.start(short, registry.register(OTHER, ref, merge=merge_slowly, strict_merge=True))
+        await sim.start(short, registry.register(OTHER, ref, merge=merge_slowly))
     await conflict.begin()
     acknowledged = await conflict.write("n2")
     assert set(acknowledged) <= set(await conflict.result())
