@@ -16,6 +16,7 @@ def passes(*arguments):
     assert "skipped" not in output.splitlines()[-1], output
 
 
+@pytest.mark.nightly
 def test_processes_and_pools_keep_their_contract():
     passes("-m", "not long", "tests/contract", "tests/quorate/pools/test_pools.py")
 

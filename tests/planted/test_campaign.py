@@ -14,15 +14,17 @@ QUICK = (
     "acknowledged-before-replication",
     "name-stays-with-the-dead",
     "acts-after-its-lease",
-    "gate-left-open",
     "handoff-loses-state",
     "reordered-after-reconnect",
     "lost-down",
-    "restart-keeps-its-fence",
     "era-not-checked",
     "era-opened-without-the-wait",
     # Of `bank`. Its runs are costly, so these are the bugs that most seeds find.
     "sent-before-the-commit",
+)
+COSTLY = (
+    "gate-left-open",
+    "restart-keeps-its-fence",
     "receiver-forgets-at-a-start",
     "reminder-without-a-hint",
     "release-without-a-hint",
@@ -30,7 +32,7 @@ QUICK = (
 )
 
 
-@pytest.mark.parametrize("name", QUICK)
+@pytest.mark.parametrize("name", [*QUICK, *(pytest.param(one, marks=pytest.mark.nightly) for one in COSTLY)])
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_campaign_finds_a_bug_within_a_few_seeds(name: str) -> None:

@@ -85,6 +85,7 @@ def test_some_plans_kill_the_node_that_relays_a_cut_link() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_few_plans_make_a_leader_lag_until_it_steps_down() -> None:
     """A plan's other faults mostly depose the leader first. `make sim` requires the mark from whole plans."""
 

@@ -10,6 +10,7 @@ REGISTRY = Path(__file__).parents[1]
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_tests_of_models_pass_if_everything_seems_to_be_held():
     paths = [
         REGISTRY / "models",
