@@ -1,15 +1,16 @@
-"""The two cases in which a node sets its log aside, and joins its cluster as a new replica.
+"""The cases in which a node sets its log aside, and joins its cluster as a new replica.
 
 * **The log is damaged.** The node finds that out at its start, and `heal` repairs it before anything uses the store.
+* **The directory is a copy,** which may lack what the node has promised since. `replace_copy` does the same for that.
 * **The node belongs to a cluster that was founded by mistake** (`consensus/engines/raft/origin.py`). Its names, singletons, fences
   and caches are all of that cluster, so none of them may survive. `SecondCluster` makes the node fail, and its next start joins.
 
-In both cases, the leader admits the new replica like any replaced directory (`consensus/engines/raft/voters.py`).
+In each case, the leader admits the new replica like any replaced directory (`consensus/engines/raft/voters.py`).
 """
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from quorate.cluster_store import StoreSetup
 from quorate.consensus import DataDir, LogCorrupt, StoreChannel, StoreStopped, Timing
@@ -23,6 +24,7 @@ from quorate.consensus.engines.client.protocol import (
 )
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.raft.origin import Meeting, yields
+from quorate.consensus.storage.birthmark import copied_birthmarks
 from quorate.consensus.storage.set_aside import decide_to_set_aside, next_folder, set_aside_if_decided
 from quorate.core import Channel, DataDirError, Links, Peer, ProcessNode, sleep
 from quorate.core.authentication.ident import Ident
@@ -33,9 +35,10 @@ from quorate.registry.state.stores import replica
 
 log = logging.getLogger("quorate.consensus")
 
-ASK_S = 5.0  # for which a node with a damaged log waits for the others, at least
+ASK_S = 5.0  # for which a node with a damaged or copied log waits for the others, at least
 
-_STATES = (state_files.DIRECTORY, replica.FILE, f"{replica.FILE}-wal", f"{replica.FILE}-shm")
+_REPLICA = (replica.FILE, f"{replica.FILE}-wal", f"{replica.FILE}-shm")
+_STATES = (state_files.DIRECTORY, *_REPLICA)
 
 
 async def heal(
@@ -45,34 +48,83 @@ async def heal(
 
     Raises `LogCorrupt` if the node cannot heal; then nothing was changed. Raises `DataDirError`.
     """
-    alone = setup.plan.size == 1 and not setup.plan.contacts
-    # PySyncObj cannot admit a new replica.
-    if setup.engine != "raft" or alone or not data_dir.cluster_id or data_dir.identity.format_1 is not None:
+    if not _can_rejoin(data_dir, setup):
         raise damage
-    wait_s = max(ASK_S, 2 * timing.session_ttl_s)
-    what = damage.path or data_dir.disk.describe()
-    log.warning("%s: %s is damaged. Asking the other voters for up to %g s", node.name, what, wait_s)
-    for contact in sorted(setup.plan.contacts):
-        links.connect(contact)
-    if not await _majority_answers(node, links, data_dir, wait_s, timing.heartbeat_s):
+    why = f"{damage.path or data_dir.disk.describe()} is damaged"
+    if (healed := await _rejoin(why, (), node, links, data_dir, setup, timing)) is None:
         reachable("node: a damaged log stays, because no majority answers")
         raise LogCorrupt(
-            f"{damage} This time, no majority of the voters answered within {wait_s:g} s.",
+            f"{damage} This time, no majority of the voters answered within {_wait_s(timing):g} s.",
             path=damage.path,
             offset=damage.offset,
         ) from damage
     reachable("node: a damaged log is set aside")
-    await decide_to_set_aside(data_dir, data_dir.cluster_id, f"{what} is damaged")
-    healed = await set_aside_if_decided(data_dir, node.runtime.entropy.token)
-    for peer in list(links.connected()):  # no store has seen these links come up, or got what arrived on them
-        links.evict(peer, f"{node.name} has set its damaged log aside, and connects again")
     return healed
+
+
+async def replace_copy(
+    node: ProcessNode, links: Links, data_dir: DataDir, setup: StoreSetup, timing: Timing
+) -> DataDir:
+    """If the directory is a copy, set its log and its replica of the states aside. Return the directory to use.
+
+    A copy is taken as it is if no other voter could know better, or if the user has said that it has `moved`. Raises `DataDirError`.
+    """
+    disk = data_dir.disk
+    marks = copied_birthmarks(disk) if data_dir.log_begun else []
+    if marks and not (_is_alone(setup) or data_dir.moving):
+        why, joined = f"{disk.describe()} is a copy", None
+        if _can_rejoin(data_dir, setup):
+            joined = await _rejoin(why, (*marks, *_REPLICA), node, links, data_dir, setup, timing)
+        if joined is None:
+            raise DataDirError(
+                f"{why}, so it may lack writes that {node.name} has acknowledged since, and no majority of the other voters can "
+                "supply them now. Nothing was changed. Start those voters, and then this node. If the node has not run since the "
+                f"copy was made, you can instead delete {', '.join(map(disk.describe, marks))}"
+            )
+        return joined
+    return data_dir
+
+
+def _is_alone(setup: StoreSetup) -> bool:
+    return setup.plan.size == 1 and not setup.plan.contacts
+
+
+def _can_rejoin(data_dir: DataDir, setup: StoreSetup) -> bool:
+    """PySyncObj cannot admit a new replica."""
+    is_known = bool(data_dir.cluster_id) and data_dir.identity.format_1 is None
+    return setup.engine == "raft" and is_known and not _is_alone(setup)
+
+
+def _wait_s(timing: Timing) -> float:
+    return max(ASK_S, 2 * timing.session_ttl_s)
+
+
+async def _rejoin(
+    why: str,
+    also: Sequence[str],
+    node: ProcessNode,
+    links: Links,
+    data_dir: DataDir,
+    setup: StoreSetup,
+    timing: Timing,
+) -> DataDir | None:
+    """Set the log and the files `also` aside, and return the directory to use. None if no intact majority answers."""
+    log.warning("%s: %s. Asking the other voters for up to %g s", node.name, why, _wait_s(timing))
+    for contact in sorted(setup.plan.contacts):
+        links.connect(contact)
+    if not await _majority_answers(node, links, data_dir, _wait_s(timing), timing.heartbeat_s):
+        return None
+    await decide_to_set_aside(data_dir, data_dir.cluster_id, why, also)
+    joined = await set_aside_if_decided(data_dir, node.runtime.entropy.token)
+    for peer in list(links.connected()):  # no store has seen these links come up, or got what arrived on them
+        links.evict(peer, f"{node.name} has set its log aside, and connects again")
+    return joined
 
 
 async def _majority_answers(
     node: ProcessNode, links: Links, data_dir: DataDir, wait_s: float, interval_s: float
 ) -> bool:
-    """Ask the linked nodes who votes. A node with a damaged log does not answer, because it has no store."""
+    """Ask the linked nodes who votes. A node with a damaged or copied log does not answer, because it has no store."""
     answers: dict[str, KnownVoters] = {}
 
     def receive(peer: Peer, payload: bytes) -> None:
