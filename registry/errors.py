@@ -158,8 +158,10 @@ class DoesNotStart(SingletonError, CallError):
     The message names the cause, and says when the start is tried again. Fix the cause, and then call again: see
     `docs/rules-objects.md#failed-starts`.
 
-    Quorate itself refuses a start in two cases. The message then has a line to add to the class:
+    Quorate itself refuses a start in these cases. The message then has a line to add to the class:
 
+    * `name=`, if a class may have been renamed: see `docs/data.md#renaming-a-class`.
+    * an alias, if a field may have been renamed: see `docs/data.md#changing-a-model`.
     * `roll_back_before`, if the start would undo an upgrade: see `docs/data.md#roll-an-upgrade-back`.
     * `own_checkpoints`, if the start could copy the checkpoint of a former `Singleton` twice: see
       `docs/upgrading.md#checkpoints-of-a-durable`.

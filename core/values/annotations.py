@@ -36,13 +36,11 @@ class TypeSearch:
     """A search that can go on later, with more code, or when more names and subclasses are defined."""
 
     def __init__(self) -> None:
-        self.places: dict[type, set[str]] = {}  # see `Exports.places_of`
         self.converted: dict[type, list[Any]] = {}  # with the annotations that say how
-        self._place = ""  # of the annotation that is being visited
-        self._waiting: deque[tuple[Any, Scope, str]] = deque()
+        self._waiting: deque[tuple[Any, Scope]] = deque()
         self._seen: dict[int, object] = {}  # classes, aliases and type variables, by `id`
         self._bases: list[type] = []  # whose subclasses count
-        self._unresolved: dict[tuple[str, int, str], Scope] = {}  # by text, `id` of the scope, and place
+        self._unresolved: dict[tuple[str, int], Scope] = {}  # by text, and `id` of the scope
         self._imported: set[str] = set()
 
     def add(self, code: object) -> list[type]:
@@ -64,7 +62,7 @@ class TypeSearch:
     def again(self) -> list[type]:
         """Return the types that were defined or imported in the meantime."""
         unresolved, self._unresolved = self._unresolved, {}
-        self._waiting.extend((text, scope, place) for (text, _, place), scope in unresolved.items())
+        self._waiting.extend((text, scope) for (text, _), scope in unresolved.items())
         for base in filter(type.__subclasses__, self._bases):
             self._add(_subclasses(base))
         return self._run()
@@ -73,15 +71,12 @@ class TypeSearch:
         found: list[type] = []
         visited: dict[object, object] = {}  # an alias may refer to itself
         while self._waiting:
-            hint, scope, self._place = self._waiting.popleft()
-            key = hint if type(hint) is str else id(hint), id(scope), self._place
+            hint, scope = self._waiting.popleft()
+            key = hint if type(hint) is str else id(hint), id(scope)
             if key not in visited and id(hint) not in self._seen:
                 visited[key] = hint, scope  # so that their ids are not reused
                 with suppress(Exception):  # an annotation may be any object, with any attributes
                     found += self._visit(hint, scope)
-            if self._place and id(hint) in self._seen and isinstance(hint, type):
-                self.places.setdefault(hint, set()).add(self._place)
-        self._place = ""
         return found
 
     def import_next(self, package: str | None) -> bool:
@@ -101,10 +96,7 @@ class TypeSearch:
         return False
 
     def _add(self, hints: Iterable[object], scope: Scope = _NO_SCOPE) -> None:
-        self._waiting.extend((hint, scope, self._place) for hint in hints)
-
-    def _add_named(self, owner: str, hints: dict[str, Any], scope: Scope) -> None:
-        self._waiting.extend((hint, scope, f"{owner}.{name}") for name, hint in hints.items())
+        self._waiting.extend((hint, scope) for hint in hints)
 
     def _server(self, kind: type) -> None:
         for base in _written(kind):
@@ -118,22 +110,18 @@ class TypeSearch:
         function = inspect.unwrap(function)
         if not str(function.__module__).startswith(_OWN) and (hints := annotations_of(function)):
             scope = Scope.of(function, owner)
-            self._add_named(f"{owner.__name__ if owner else ''}:{function.__name__}", hints, scope)
+            self._add(hints.values(), scope)
             _advise_of_frozendicts(function.__qualname__, hints, scope)
 
     def _fields(self, kind: Any) -> None:
         names = field_names_of(kind)
         if is_model(kind):
-            self._add_named(
-                f"{kind.__name__}:",
-                {name: field.rebuild_annotation() for name, field in kind.model_fields.items()},
-                Scope.of(kind),
-            )
+            self._add([field.rebuild_annotation() for field in kind.model_fields.values()], Scope.of(kind))
         for base in _written(kind):
             hints = {
                 name: hint for name, hint in annotations_of(base).items() if names is None or name in names
             }
-            self._add_named(f"{kind.__name__}:", hints, scope := Scope.of(base))
+            self._add(hints.values(), scope := Scope.of(base))
             for generic in vars(base).get("__orig_bases__", ()):
                 self._add(get_args(generic), scope)
             if issubclass(kind, Exception) and inspect.isfunction(init := vars(base).get("__init__")):
@@ -198,7 +186,7 @@ class TypeSearch:
             self._add([scope.resolve(parsed(text))], scope)
         except Exception as error:  # noqa: BLE001 -- as in `_run`
             if isinstance(error, NameError | AttributeError):
-                self._unresolved[text, id(scope), self._place] = scope
+                self._unresolved[text, id(scope)] = scope
             self._add(_parts(text), scope)
 
 

@@ -4,7 +4,7 @@ It follows the changes that a typed state follows: a field that is renamed with 
 enum. It runs no validator, and creates only members of the enums that the fields declare.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, IntEnum, StrEnum
 from functools import lru_cache, partial
@@ -48,6 +48,17 @@ class ChangedFields:
                         break
         if renamed and len(body) > 2:
             body[2] = [renamed.get(unset, unset) for unset in body[2]]
+
+
+def maybe_renamed(kind: type, unknown: Sequence[str], missing: Sequence[str]) -> str:
+    """Why a stored value with the fields `unknown`, and without the fields `missing`, is not read. Only its author knows which it is."""
+    old, new = unknown[0], missing[0]
+    return (
+        f"it has the fields {list(unknown)!r:.200}, which {kind.__qualname__} lacks, and lacks {list(missing)!r:.200}. A renamed field "
+        f"would read as its default. If you have renamed {old!r:.100} to {new!r}, declare it as `{new}: Annotated[..., pydantic.Field("
+        f"validation_alias=pydantic.AliasChoices({new!r}, {old!r:.100}))]`, with its type for the dots, or have a validator pop the old name from "
+        f"the dict that it gets. Otherwise, keep declaring {old!r:.100}"
+    )
 
 
 def _frozendict_fields(kind: Any) -> list[tuple[str, Convert]]:

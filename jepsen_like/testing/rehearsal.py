@@ -35,7 +35,6 @@ from quorate.registry.singletons.shards.site import Site
 
 from .mistakes import require_list
 from .outcomes import explain_error
-from .renamed_fields import RenamedFields
 from .type_names import require_same_names
 
 OLD_VERSION, NEW_VERSION = "1", "2"
@@ -93,7 +92,6 @@ class Rehearsal:
         self._seen = _Seen(
             {one.version: _exported(one.exports).servers() for one in releases.values()}, upgrade.rollback
         )
-        self._renamed = RenamedFields(_exported(exports))
         self._observers: list[_Observer] = []  # one for each process, in the order of their starts
         sim.on_event(self._happened)
         for name in filter(sim.ready, sim.names):
@@ -138,7 +136,6 @@ class Rehearsal:
         if error is not None:
             problems += seen.refused_calls.values()
         problems += dict.fromkeys(text for one in self._observers for text in one.drops())
-        problems += self._renamed.problems.values()
         problems += self._left_behind()
         if error is not None:
             problems.append(self._describe(error))
@@ -189,10 +186,7 @@ class Rehearsal:
             self._observe(event.node)
 
     def _observe(self, name: str) -> None:
-        node = self._sim.node(name)
-        self._observers.append(_Observer(name, node, self._seen))
-        if node.version == NEW_VERSION:
-            site_of(node).codec.on_unknown_fields = self._renamed.note
+        self._observers.append(_Observer(name, self._sim.node(name), self._seen))
 
 
 class _Seen:

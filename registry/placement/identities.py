@@ -7,11 +7,11 @@ identity for each of the others (`si/<name>`). Such a record never changes, and 
 * No partition is added under a name that has a record. The caller goes to the partition of the identity instead.
 * A node exports a class under its identity too. So `formerly` may be dropped later, and a deploy may be rolled back.
 
-A class that is renamed without `formerly` looks like a new one. `RenameCheck` warns of that.
+A class that is renamed without `formerly` looks like a new one. `records/new_classes.py` refuses that.
 """
 
 import logging
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NamedTuple
 
 from quorate.consensus import Delete, Put, Store, StoreError, absent
@@ -26,14 +26,12 @@ from quorate.registry.records.keys import (
     WANTS,
     holds_singletons,
     identity_key,
-    is_partition,
     partition_named,
 )
 
 log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
-RESTART_S = 30.0  # a class whose last node has left may be back within this time
 
 
 def identity_of(store: Store, kind: str) -> str:
@@ -101,63 +99,6 @@ def displaced(kind: str, identity: str) -> SingletonConflict:
     )
 
 
-def _entity_classes(names: Iterable[bytes]) -> set[str]:
-    """The classes of those of these encoded names that are partitions of entities."""
-    return {partition_named(name).kind for name in names if is_partition(name) and not holds_singletons(name)}
-
-
-class RenameCheck:
-    """Warns once if a class of this node gets its first entities, while no running node exports a class that had some before.
-
-    Only the program's author knows whether both are one class, so the warning says what is true in either case.
-    """
-
-    def __init__(self, store: Store, directory: Directory) -> None:
-        self._store = store
-        self._directory = directory
-        self._known: set[str] | None = (
-            None  # classes whose entities ran before this node, or that are in `_new`
-        )
-        self._new: set[str] = set()
-        self._earlier: dict[
-            str, float
-        ] = {}  # possible former names, with the time from which their absence counts
-        self._partitions = -1  # their number at the last search for new classes
-
-    def look(self, offered: Collection[str], now: float) -> None:
-        """Call this periodically, and before this node offers a class."""
-        if self._known is None:
-            if not self._store.session.valid():  # the copy of the store may be old
-                return
-            histories = self._store.peek_range(HISTORIES + PARTITION).value
-            self._known = _entity_classes(item.key.removeprefix(HISTORIES) for item in histories)
-            self._earlier = dict.fromkeys(sorted(self._known), now)
-        # A class that runs in the same program as the new one is not its former self.
-        self._earlier = {name: since for name, since in self._earlier.items() if name not in offered}
-        if self._new and not self._store.session.valid():  # the others may have lost their sessions too
-            self._earlier = dict.fromkeys(self._earlier, now + RESTART_S)
-        if not (self._earlier and self._directory.up_to_date and self._store.session.valid()):
-            return
-        if self._partitions != self._directory.partitions and (unused := set(offered) - self._known):
-            self._partitions = self._directory.partitions
-            self._new |= unused & _entity_classes(self._directory.wants)
-            self._known |= self._new
-        self._warn_of_absent(now)
-
-    def _warn_of_absent(self, now: float) -> None:
-        for name, since in list(self._earlier.items()):
-            if self._directory.is_exported(name):
-                self._earlier[name] = now + RESTART_S
-            elif self._new and now >= since:
-                del self._earlier[name]
-                log.warning(
-                    "a class that is new to the store starts empty (%s), while no running node exports %s, whose entities have been used. "
-                    "If the latter was renamed or moved, its states are still stored: give it its old name with name=%r, or "
-                    "export it with formerly=[%r]. If these are different classes, nothing has to be done",
-                    *(", ".join(sorted(self._new)), name, name, name),
-                )
-
-
 class Identities:
     """Records the identities of the classes that this node exports. `changed` is called when it may offer more of them."""
 
@@ -176,7 +117,6 @@ class Identities:
         self._changed = changed
         self._settled: set[str] = set()  # names that need no further record
         self._eras = Eras(store)
-        self._renames = RenameCheck(store, directory)
         self._recording: set[type] = set()
         self._displaced: set[type] = set()  # another class has their identity as its name, which was logged
 
@@ -200,7 +140,6 @@ class Identities:
             elif kind not in self._recording:
                 self._recording.add(kind)
                 self._task(self._record(kind, names))
-        self._renames.look(offered, self._node.runtime.clock.monotonic())
         return frozenset(offered)
 
     def _with_identity(self, kind: type, names: list[str]) -> list[str]:

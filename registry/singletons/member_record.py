@@ -209,6 +209,9 @@ class MemberRecord:
 
     def _unwritten(self) -> tuple[int, Member] | None:
         """The present session and record, unless the store has them, or they cannot be written now."""
+        if (refusal := self._site.renames.refusal()) is not None:
+            self._admission.refuse(refusal)
+            return None
         session, member = self._site.store.session.id, self._member()
         if not session or (self._written == (session, member) and self._is_stored()):
             return None

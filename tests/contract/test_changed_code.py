@@ -1,4 +1,4 @@
-"""A deploy renames or moves classes and their types, and two more starts follow. All that has a given name keeps its state."""
+"""A deploy renames or moves classes that have `name=`, and their types. Two more starts follow. No state is lost."""
 
 import enum
 from dataclasses import make_dataclass
@@ -14,7 +14,6 @@ from .probes import DurableProbe, Probe
 from .stage import CLIENT, DEPLOYS, FIRST, KINDS, SECOND, Subject, staged
 
 FIRST_VERSION = ("shop", "")
-CHANGES = {"renamed": ("shop", "New"), "moved": ("shop.models", ""), "both": ("models", "New")}
 
 
 def frozen(module, name, **fields):
@@ -58,20 +57,18 @@ class TypedTable(TypedValue):
         return list(self.state["rows"].values())
 
 
-def version(module, prefix, *, named=KINDS, more=()):
-    """The subjects of one version. The classes of the `named` kinds have `name=`."""
+def version(module, prefix):
+    """The subjects of one version."""
     plan = enum.Enum(prefix + "Plan", "PRO FREE", module=module)
     detail = pydantic.create_model(
         prefix + "Detail", __module__=module, __config__={"frozen": True}, plan=(plan, ...)
     )
-    types = (frozen(module, prefix + "Entry", word=str, detail=detail), detail, plan, *more)
+    types = (frozen(module, prefix + "Entry", word=str, detail=detail), detail, plan)
     subjects = []
     for kind, style in product(KINDS, (Typed, TypedValue, TypedTable)):
         key = kind.title() + style.__name__
         members = {"partitioned": kind == "partitioned", "__module__": module, "state_types": types}
-        subjects.append(
-            Subject(kind, type(prefix + key, (style,), members, name=key if kind in named else None), key)
-        )
+        subjects.append(Subject(kind, type(prefix + key, (style,), members, name=key), key))
     return subjects
 
 
@@ -96,13 +93,12 @@ async def order(stage):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("named", [KINDS, ["entity"]], ids=["all named", "entities named"])
-@pytest.mark.parametrize(("change", "how"), list(zip(CHANGES, DEPLOYS, strict=True)))
-def test_states_reminders_and_kept_replies_survive(change, how, named):
+@pytest.mark.parametrize("how", DEPLOYS)
+def test_states_reminders_and_kept_replies_survive_a_move(how):
     async def story(stage):
         await stage.tell("plan", "due", 60)
         assert await order(stage) == {1}
-        stage.subjects, words = version(*CHANGES[change], named=named), ["old"]
+        stage.subjects, words = version("shop.models", ""), ["old"]
         for start in (how, "killed", "rolling"):
             await stage.deploy(start)
             assert await stage.ask("read") == stage.all_are(words)
@@ -112,56 +108,24 @@ def test_states_reminders_and_kept_replies_survive(change, how, named):
         await stage.sim.run_for(45)
         assert await stage.ask("read") == stage.all_are([*words, "due"])
 
-    play(story, version(*FIRST_VERSION, named=named))
+    play(story, version(*FIRST_VERSION))
 
 
 @pytest.mark.long
-@pytest.mark.slow
-def test_old_and_new_nodes_serve_each_other_and_a_second_rename_can_be_rolled_back():
+def test_a_renamed_type_is_refused_until_formerly_names_it():
     async def story(stage):
-        old, new = stage.subjects, version("shop", "New", named=["entity"])
-        await stage.sim.stop(SECOND)
-        stage.subjects = new
-        stage.export(nodes=[SECOND])
-        await stage.start(SECOND)
-        assert await order(stage) == {1}
-        await stage.tell("read")
-        await stage.sim.stop(FIRST)  # the rename is recorded when no node has the old classes
-        await stage.sim.run_for(2)
-        await stage.start(FIRST)
-        for worker, callers in ((SECOND, new), (FIRST, old)):
-            await stage.tell("read", subjects=callers)
-            await stage.sim.run_for(1)
-            await stage.pin(worker)
-            await stage.until_on(worker)
-            await stage.tell("save", worker, subjects=callers)
-        for stage.subjects in (version("models", "Newer", named=["entity"]), old):
-            await stage.deploy("stopped")
-            await stage.tell("save", "more")
-        assert await stage.ask("read") == stage.all_are(["old", SECOND, FIRST, "more", "more"])
-
-    play(story, version(*FIRST_VERSION, named=["entity"]))
-
-
-@pytest.mark.long
-def test_a_type_with_two_possible_successors_is_left_alone_until_formerly_names_one():
-    async def story(stage):
-        stage.subjects = version("shop", "New", more=[frozen("shop", "Twin", word=str, detail=object)])
+        stage.subjects = version("shop", "New")
         await stage.deploy("stopped")
         for one in stage.subjects:
-            with pytest.raises(quorate.QuorateError, match=r"formerly=\[.{1,3}shop.Entry"):
+            with pytest.raises(quorate.QuorateError, match=r"formerly=\[.{1,3}shop\."):
                 await stage.call(one, "read")
         for worker in (FIRST, SECOND):
-            stage.sim.node(worker).export(stage.subjects[0].cls.state_types[0], formerly=["shop.Entry"])
+            for kind in stage.subjects[0].cls.state_types:
+                stage.sim.node(worker).export(kind, formerly=["shop." + kind.__name__.removeprefix("New")])
         await stage.sim.run_for(15)
         assert await stage.ask("read") == stage.all_are(["old"])
 
     play(story, version(*FIRST_VERSION))
-
-
-class Unrelated(quorate.Singleton):
-    def __init__(self, world):
-        self.world = world
 
 
 def singletons(**classes):
@@ -175,13 +139,11 @@ def singletons(**classes):
 @pytest.mark.parametrize(
     ("classes", "why"),
     [
-        ({"x": ("Mailer", Unrelated)}, "code unchanged"),
-        ({"x": ("Left", Probe), "y": ("Right", Probe)}, "code unchanged"),
         ({"x": ("Left", Probe), "y": ("Old", Probe)}, "still in use"),
-        ({"x": ("New", Probe)}, None),
+        ({"x": ("New", Probe)}, "no deploy has said so"),
     ],
 )
-def test_a_class_gets_all_singletons_of_a_former_one_or_none(classes, why):
+def test_a_class_gets_no_singleton_of_another_one(classes, why):
     async def story(stage):
         [old] = stage.subjects
         other = Subject("singleton", old.cls, "y")
@@ -189,13 +151,10 @@ def test_a_class_gets_all_singletons_of_a_former_one_or_none(classes, why):
         stage.subjects = singletons(**classes)
         await stage.deploy("stopped")
         asking = stage.sim.start(CLIENT, stage.ref(stage.subjects[0]))
-        if why is None:
+        with pytest.raises(quorate.SingletonConflict, match=rf"{why}.*name='shop.Old'"):
             await asking
-        else:
-            with pytest.raises(quorate.SingletonConflict, match=rf"{why}.*formerly=\['shop.Old'\]"):
-                await asking
-            stage.subjects = [old]
-            await stage.deploy("stopped")
+        stage.subjects = [old]
+        await stage.deploy("stopped")
         assert await stage.ask("read", subjects=[old, other]) == {"x": ["old"], "y": ["old"]}
 
     play(story, singletons(x=("Old", Probe)))

@@ -1,14 +1,16 @@
-"""What only looks like a rename takes nothing from another class, loop or type."""
+"""What only looks like a rename takes nothing from another class, loop or type. What may be one never reads as empty."""
 
 import asyncio
 import functools
 import inspect
 from dataclasses import field, make_dataclass
+from typing import Annotated
 
+import pydantic
 import pytest
 
 import quorate
-from quorate.jepsen_like import Simulation, simulate
+from quorate.jepsen_like import NodeDied, Simulation, simulate
 
 from . import stage
 
@@ -77,12 +79,6 @@ class Appends(quorate.Durable):
             await asyncio.sleep(1)
 
 
-class Prepends(Appends):
-    def add(self, word):
-        self.state["words"] = [word, *self.state.get("words", [])]
-        return self.state["words"]
-
-
 def class_at(path, base=Appends, name=None, **members):
     module, own = path.split(".")
     return type(own, (base,), {"__module__": module, **members}, name=name)
@@ -101,55 +97,19 @@ def loop(name, path):
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("down", [False, True], ids=["running", "down"])
-@pytest.mark.parametrize("difference", ["code", "constant", "name", "program", "entities"])
 @simulated
-async def test_a_clash_of_names_is_a_conflict_and_leaves_no_trace(services, difference, down):
-    ours = class_at("billing.Book", name="books.Book" if difference == "name" else None, tax=False)
-    theirs = class_at(
-        "mail.Book", Prepends if difference == "code" else Appends, tax=difference == "constant"
-    )
-    program = [ours, class_at("billing.Rates", Prepends)] if difference == "program" else [ours]
-    await services.deploy("a", *program)
+async def test_a_clash_of_names_is_a_conflict_and_leaves_no_trace(services, down):
+    ours, theirs = class_at("billing.Book"), class_at("mail.Book")
+    await services.deploy("a", ours)
     await services.deploy("b", theirs)
     await services.add("a", ours, "main", 1)
-    if difference == "entities":
-        await services.add("a", ours, 7, 1, entity=True)
-        await services.add("b", theirs, 7, 1, entity=True)
     if down:
         await services.stop("a")
     with pytest.raises(quorate.SingletonConflict, match="formerly"):
         await services.add("b", theirs, "main", "mail")
-    await services.deploy("a", *program)
+    await services.deploy("a", ours)
     assert await services.add("a", ours, "main", 2) == [1, 2]
     assert await services.running() == {("main", "billing")}
-
-
-@simulated
-async def test_two_services_keep_their_copies_of_a_class(services):
-    ours, theirs = class_at("billing.Book"), class_at("mail.Book")
-    await services.deploy("a", ours)
-    await services.add("a", ours, "invoices", 1)
-    await services.deploy("b", theirs)
-    await services.add("b", theirs, "invoices", "by mistake")
-    await services.deploy("b", theirs)
-    await services.add("b", theirs, "letters", 1)
-    await services.stop("a")
-    assert await services.running() == {("letters", "mail")}
-
-
-@pytest.mark.long
-@pytest.mark.slow
-@pytest.mark.parametrize("rolling", [False, True])
-@pytest.mark.parametrize("partitioned", [False, True])
-@simulated
-async def test_a_moved_class_runs_on_without_a_request(services, rolling, partitioned):
-    await services.deploy("a", class_at("app.Feed", Prepends))  # its code has changed since
-    await services.deploy("a", old := class_at("app.Feed", partitioned=partitioned))
-    await services.add("a", old, "feed", 1)
-    await services.deploy("b" if rolling else "a", class_at("feeds.Feed", partitioned=partitioned))
-    if rolling:
-        await services.stop("a")
-    assert await services.running() == {("feed", "feeds")}
 
 
 class Remembers(quorate.Singleton):
@@ -164,14 +124,45 @@ class Remembers(quorate.Singleton):
         return self.words
 
 
+@pytest.mark.parametrize("base", [Appends, Remembers])
+@pytest.mark.parametrize("cure", ["name", "formerly", "new"])
 @simulated
-async def test_a_rolling_rename_keeps_a_state_that_is_only_in_memory(services):
-    await services.deploy("a", old := class_at("app.Old", Remembers))
-    await services.add("a", old, "main", 1)
-    await services.deploy("b", new := class_at("app.New", Remembers))
-    await services.add("b", new, "main", 2)
+async def test_a_class_that_may_be_renamed_is_refused_until_its_author_decides(services, base, cure):
+    await services.deploy("a", old := class_at("app.Wallet", base))
+    await services.add("a", old, 7, 1, entity=True)
+    await services.deploy("a", class_at("app.Wallet", base, tax=1))
+    for _ in range(2):
+        with pytest.raises(NodeDied, match=r"name='app.Wallet' to .* name='app.Account'"):
+            await services.deploy("b", class_at("app.Account", base))
+        services.started.remove("b")
     await services.stop("a")
-    assert await services.add("b", new, "main", 3) == [1, 2, 3]
+    exports, name = quorate.Exports(), {"name": "app.Wallet", "new": "app.Account"}.get(cure)
+    new = exports.export(class_at("app.Account", base, name), formerly=["app.Wallet"] * (name is None))
+    await services.deploy("b", exports)
+    assert await services.add("b", new, 7, 2, entity=True) == ([2] if cure == "new" else [1, 2])
+
+
+@pytest.mark.parametrize("why", ["named", "exported", "unused", "known"])
+@simulated
+async def test_a_new_class_starts_if_it_can_be_no_other_one(services, why):
+    old, new = class_at("app.Wallet", name="app.Wallet" if why == "named" else None), class_at("app.Account")
+    await services.deploy("a", old, *[new] * (why == "known"))
+    if why != "unused":
+        await services.add("a", old, 7, 1, entity=True)
+    await services.deploy("a", new, *[old] * (why == "exported"))
+    assert await services.add("a", new, 7, 2, entity=True) == [2]
+
+
+@simulated
+async def test_a_class_that_is_exported_late_is_refused_too(services):
+    await services.deploy("a", old := class_at("app.Wallet"))
+    await services.add("a", old, 7, 1, entity=True)
+    await services.deploy("a", class_at("app.Rates", name="rates"))
+    new = (node := services.sim.node("a")).export(class_at("app.Account"))
+    with pytest.raises(quorate.QuorateError):
+        await services.add("a", new, 7, 2, entity=True)
+    with pytest.raises(NodeDied, match="new to the store"):
+        await services.sim.start("a", node.ready())
 
 
 @pytest.mark.long
@@ -217,11 +208,9 @@ def book(types):
 @pytest.mark.parametrize(
     ("versions", "followed"),
     [
-        (["a.Price:amount", "b.Cost:amount b.Price:label"], True),
-        (["a.Card.In:amount a.Card.Out:amount", "a.Purse.In:amount a.Purse.Out:amount"], True),
+        (["a.Price:amount", "b.Price:amount"], True),
+        (["a.Price:amount", "a.Cost:amount"], False),
         (["a.Price:amount", "b.Price:cents"], False),
-        (["a.Price:amount", "a.Cost:amount", "a.Cost:cents"], False),
-        (["a.Price:amount", "a.Cost:amount", "a.Cost:amount a.Price:label"], False),
     ],
 )
 @simulated
@@ -239,11 +228,39 @@ async def test_a_stored_value_is_read_whole_or_refused(services, versions, follo
             await adding
 
 
+@pytest.mark.parametrize("base", [Appends, Remembers])
 @simulated
-async def test_a_service_that_shares_one_class_is_no_earlier_version(services):
-    await services.deploy("a", ours := book("a.Debit:amount"), class_at("billing.Rates"))
-    await services.add("a", ours, 7, ours.state_types[0](5), entity=True)
-    await services.deploy("b", theirs := book("b.Credit:amount"))
-    await services.stop("a")
-    with pytest.raises(quorate.QuorateError, match="formerly"):
-        await services.add("b", theirs, 7, 0, entity=True)
+async def test_a_renamed_field_of_a_stored_value_is_refused_until_it_has_its_alias(services, base):
+    def version(*fields):
+        price = make_dataclass("Price", fields, module="shop")
+        return class_at("shop.Book", base, "book", state_types=[price]), price
+
+    old, price = version(("amount", int, 0))
+    await services.deploy("a", old)
+    await services.add("a", old, 7, price(5), entity=True)
+    await services.deploy("a", new := version(("cents", int, 0))[0])
+    with pytest.raises(quorate.QuorateError, match=r"AliasChoices\(.{1,3}cents.{3,7}amount"):
+        await services.add("a", new, 7, 0, entity=True)
+    alias = pydantic.Field(validation_alias=pydantic.AliasChoices("cents", "amount"))
+    new, price = version(("cents", Annotated[int, alias], 0))
+    await services.deploy("a", new)
+    assert await services.add("a", new, 7, 0, entity=True) == [price(5), 0]
+
+
+@simulated
+async def test_an_added_table_is_rolled_back_beside_an_empty_one_but_a_renamed_one_is_refused(services):
+    def version(*tables):
+        fields = [(name, quorate.Table[int, int], field(default_factory=quorate.Table)) for name in tables]
+
+        class Book(quorate.Durable[make_dataclass("Pages", fields, module="shop")], name="book"):
+            def add(self, table):
+                getattr(self.state, table)[1] = 1
+
+        return Book
+
+    for tables in ["notes", "orders"], ["notes"], ["notes", "orders"]:
+        await services.deploy("a", kind := version(*tables))
+        await services.add("a", kind, 7, "orders" if "orders" in tables else "notes", entity=True)
+    await services.deploy("a", kind := version("notes", "sales"))
+    with pytest.raises(quorate.DoesNotStart, match="renamed 'orders' to 'sales'"):
+        await services.add("a", kind, 7, "notes", entity=True)

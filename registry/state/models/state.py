@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, Protocol
 
 from quorate.core import Codec, DecodeError, QuorateError
 from quorate.core.runtime.safe_logger import NOTICE
+from quorate.core.values.changed_fields import maybe_renamed
 from quorate.registry.state.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
@@ -641,16 +642,7 @@ class ModelState:
             if name in data and (name.encode() in paths or not parts.rows(name.encode()))
         ]
         self._consumed = [name for name in others if name not in data]
-        missing = [name for name in schema.values if names[name].decode() not in data]
-        missing += [name for name in schema.rows if not has_field(parts, names[name])]
-        if missing:
-            read = {*names.values(), *paths, *map(str.encode, self._consumed)}
-            self._unknown.warn_of_rename(
-                schema.model,
-                missing,
-                [name.decode() for name in parts.names() if name not in read],
-                lambda name: self._layout.decode_field(parts, name.encode()),
-            )
+        self._refuse_renamed(names, {*names.values(), *paths, *map(str.encode, self._consumed)}, data)
         fields = {}
         for name, own in stored.items():
             with Unstorable.below(f".{name}"):
@@ -669,6 +661,29 @@ class ModelState:
                     assign(self._instance, schema.shape, name, field.snapshot.value)
         self._fields.update(fields)
         self._is_complete = False
+
+    def _refuse_renamed(self, names: Mapping[str, bytes], read: set[bytes], data: Mapping[str, Any]) -> None:
+        """Raise `Unstorable` if a field may have been renamed. `names` has the stored name of each field.
+
+        An empty table is not stored. So it is missing only beside an unknown collection, and only if no program has declared both.
+        """
+        schema, parts = self._schema, self._parts
+        missing = [name for name in schema.values if names[name].decode() not in data]
+        empty = [name for name in schema.rows if not has_field(parts, names[name])]
+        if not (missing or empty):
+            return
+        unknown = [name.decode() for name in parts.names() if name not in read]
+        if not missing:
+            unknown = [name for name in unknown if self._is_collection(name.encode())]
+            codec = self._unknown.codec
+            missing = [name for name in empty if unknown and not codec.has_seen_together([name, *unknown])]
+        if unknown and missing:
+            raise Unstorable(maybe_renamed(schema.model, unknown, missing))
+
+    def _is_collection(self, name: bytes) -> bool:
+        with suppress(DecodeError, TypeError):
+            return bool(self._parts.rows(name)) or type(self._layout.decode_field(self._parts, name)) is list
+        return False
 
     def _loaded_field(
         self, name: str, stored_name: bytes, value: object, data: dict[str, Any], stored: dict[bytes, bytes]

@@ -15,6 +15,7 @@ from enum import Enum
 from typing import Any, cast
 
 from quorate.core import Codec
+from quorate.core.values.changed_fields import maybe_renamed
 from quorate.core.values.partly_set import PartlySet, unset_in
 
 from .declared import Types
@@ -92,19 +93,6 @@ class UnknownFields:
                     "dataclasses.replace() does",
                 )
 
-    def warn_of_rename(
-        self, kind: type, missing: list[str], unknown: list[str], read: Callable[[str], object]
-    ) -> None:
-        """`read` returns the stored value of an unknown field."""
-        if missing and unknown:
-            if self.codec.on_unknown_fields is not None:
-                self.codec.on_unknown_fields(kind, {name: read(name) for name in unknown}, missing)
-            self.warn_once(
-                (kind, "rename"),
-                f"uses the defaults of {missing!r:.200}, and has stored fields that {kind.__qualname__} lacks: {unknown!r:.200}. "
-                'If a field was renamed, give it validation_alias=AliasChoices("new", "old")',
-            )
-
     def prune(self) -> None:
         """Forget the objects that nothing else refers to."""
         self.by_id = {key: entry for key, entry in self.by_id.items() if sys.getrefcount(entry[0]) > 2}
@@ -112,7 +100,7 @@ class UnknownFields:
     def collect(self, stored: Any, loaded: Any) -> bool:
         """Keep what validation has left out of `stored`: unknown fields, which fields were set, and the order of typed dicts.
 
-        Returns whether a default factory has supplied a missing field.
+        Returns whether a default factory has supplied a missing field. Raises `Unstorable` if a field may have been renamed.
         """
         if stored is loaded or type(loaded) in ATOMS:
             return False
@@ -142,9 +130,8 @@ class UnknownFields:
                 own = only_name([one for one in field.names if one in stored], field.stored_name)
                 if own != name:
                     names[name] = own
-            elif name not in stored:
-                missing.append(name)
             if found is None or found not in stored:
+                missing.append(name)
                 supplied |= field.has_factory
                 continue
             rest.pop(own, None)
@@ -156,8 +143,9 @@ class UnknownFields:
             given_in(loaded).difference_update(rest.keys() & unset)
             for name in [name for name in rest if name not in shape.names]:
                 assign(loaded, shape, name, (loaded.model_extra or {}).get(name, rest.pop(name)))
+        if rest and missing:
+            raise Unstorable(maybe_renamed(type(loaded), list(rest), missing))
         if rest or names != self.types.renames.get(type(loaded), {}):
-            self.warn_of_rename(type(loaded), missing, list(rest), rest.get)
             self._keep(loaded, _Rest(PartlySet.of(rest, unset), names), shape)
         return supplied
 

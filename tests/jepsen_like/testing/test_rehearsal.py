@@ -235,13 +235,13 @@ class NoCount:
     pass
 
 
-def keeping(model: type, *, durable: bool, adds: bool = True) -> quorate.Exports:
+def keeping(model: type, *, durable: bool) -> quorate.Exports:
     """A version whose state has this model, under the name of `Count`."""
 
     class Saved(quorate.Durable[model], name="counter"):
         def add(self) -> None:
             if hasattr(self.state, "value"):
-                self.state.value = int(adds)
+                self.state.value = 1
 
     class Handed(quorate.Singleton[model], name="counter"):
         def take_over(self, state: Any) -> None:
@@ -252,7 +252,7 @@ def keeping(model: type, *, durable: bool, adds: bool = True) -> quorate.Exports
 
         def add(self) -> None:
             if hasattr(self.count, "value"):
-                self.count.value = int(adds)
+                self.count.value = 1
 
     exports = quorate.Exports()
     exports.export(model, name="Count")
@@ -264,15 +264,13 @@ def keeping(model: type, *, durable: bool, adds: bool = True) -> quorate.Exports
 @pytest.mark.parametrize("durable", [False, True])
 def test_a_renamed_field_fails_the_seed(durable: bool) -> None:
     trial = rehearse(keeping(RenamedCount, durable=durable), old=keeping(Count, durable=durable))
-    assert "RenamedCount on version 2 ignores the field 'value' that version 1 has stored" in problems(trial)
-    assert "the default of 'total'" in problems(trial)
-    assert "`quorate docs data#changing-a-model`" in problems(trial)
+    assert "counter does not start on version 2" in problems(trial)
+    assert "If you have renamed 'value' to 'total'" in problems(trial)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("model", "adds"), [(NoCount, True), (RenamedCount, False)])
-def test_a_field_may_be_removed_or_be_replaced_while_it_has_its_default(model: type, adds: bool) -> None:
-    trial = rehearse(keeping(model, durable=False), old=keeping(Count, durable=False, adds=adds))
+def test_a_field_may_be_removed() -> None:
+    trial = rehearse(keeping(NoCount, durable=False), old=keeping(Count, durable=False))
     assert trial.record.outcome == "valid"
 
 

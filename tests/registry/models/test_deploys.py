@@ -147,7 +147,7 @@ def test_a_validator_can_rename_a_dict():
 
 def test_a_validator_that_hides_its_renaming_fails_with_the_cure():
     new = storing(Credit, Credit(credit=5)).deployed(holding(ConvertedInACopy))
-    with pytest.raises(EncodeError, match="must pop the old name"), new.message() as state:
+    with pytest.raises(DecodeError, match="pop the old name"), new.message() as state:
         state.x.cents += 1
 
 
@@ -163,13 +163,18 @@ def test_a_renamed_field_keeps_its_value(model, nested):
         with (new := old.deployed(holding(model) if nested else model)).message() as state:
             inner(state).cents += 1
         assert inner(new.loaded()).cents == cents
-    assert inner(old.loaded()) == Credit(credit=7 if model is Aliased else 0, other="kept")
+    if model is Aliased:
+        assert inner(old.loaded()) == Credit(credit=7, other="kept")
+    else:
+        with pytest.raises(DecodeError, match="renamed 'cents' to 'credit'"):
+            old.loaded()
 
 
 @pytest.mark.parametrize("mapping", [dict, Table])
 def test_a_new_field_with_a_factory_keeps_its_first_value(mapping):
     @dataclass
     class Identified:
+        name: str = ""
         id: UUID = field(default_factory=uuid4)
 
     new = storing(dict[int, Old], {1: Old()}).deployed(holding(mapping[int, Identified], mapping()))
@@ -204,13 +209,12 @@ def test_an_upgrade_turns_a_list_into_a_table():
 @pytest.mark.parametrize(
     ("old", "new"), [(Table, Table), (dict, Table), (list, Table), (Table, dict), (Table, list), (dict, dict)]
 )
-def test_a_renamed_field_warns_with_the_cure(old, new):
+def test_a_renamed_field_is_refused_with_the_cure(old, new):
     renamed = storing(old, old({"a": 1})).deployed(
         make_dataclass("Renamed", [("y", new, field(default_factory=new))])
     )
-    assert not renamed.loaded().y
-    (warning,) = renamed.warnings
-    assert "['y']" in warning and "['x']" in warning and "AliasChoices" in warning
+    with pytest.raises(DecodeError, match=r"AliasChoices\('y', 'x'\)"):
+        renamed.loaded()
 
 
 @pytest.mark.parametrize("old", [Table, dict])

@@ -58,13 +58,21 @@ def test_old_code_finds_what_was_created_after_a_rename(place, kind):
     assert new.warnings == old.warnings == []
 
 
-def test_a_rename_without_an_alias_warns_and_its_two_values_are_refused(place):
+def test_a_rename_without_an_alias_is_refused_and_changes_nothing(place):
     model, record = place
     with (old := Stored(model(Cents))).message() as state:
         record(state, Cents).cents = 5
-    with (new := old.deployed(model(Forgotten))).message() as state:
-        record(state, Forgotten).balance = 100
-    assert "AliasChoices" in new.warnings[0]
+    with pytest.raises(DecodeError, match=r"AliasChoices\('balance', 'cents'\).*keep declaring 'cents'"):
+        record(old.deployed(model(Forgotten)).loaded(), Forgotten)
+    assert record(old.deployed(model(Balance)).loaded(), Balance).balance == 5
+
+
+def test_two_values_of_one_field_are_refused(place):
+    class Both(Cents, Forgotten): ...
+
+    model, record = place
+    with (old := Stored(model(Both))).message() as state:
+        record(state, Both).cents = record(state, Both).balance = 5
     with pytest.raises(DecodeError, match=r"both as 'balance' and as 'cents'.*upgrade"):
         record(old.deployed(model(Balance)).loaded(), Balance)
 

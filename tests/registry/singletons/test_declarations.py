@@ -1,57 +1,11 @@
-"""Which types count as renamed or moved."""
+"""The records of exports, and how the values of a renamed or moved type are read."""
 
 from dataclasses import make_dataclass
 
 import pytest
 
 from quorate.core import Codec, DecodeError, Exports
-from quorate.registry.records.declarations import Declaration, renamed_types
-
-
-def version(names):
-    return Declaration({}, {name: ["fields", "amount"] for name in names.split()})
-
-
-@pytest.mark.parametrize(
-    ("history", "pairs"),
-    [
-        (["a.Debit", "a.Charge"], [("a.Debit", "a.Charge")]),
-        (["a.Debit a.Credit", "b.Debit b.Credit"], [("a.Debit", "b.Debit"), ("a.Credit", "b.Credit")]),
-        (["a.Debit a.Credit", "a.Credit"], []),
-        (["a.Debit", "a.Debit a.Credit", "a.Credit"], []),
-        (["a.Debit", "", "a.Credit"], []),
-        (["a.Debit a.Credit", "a.Charge a.Refund"], []),
-        (["debit", "credit"], []),
-    ],
-)
-def test_a_type_is_renamed_only_if_one_deploy_replaces_it_by_one_like_it(history, pairs):
-    *earlier, present = map(version, history)
-    assert renamed_types(earlier, present, present.types) == pairs
-
-
-@pytest.mark.parametrize(
-    ("fields", "place", "other_place", "followed"),
-    [
-        ("amount id note", "Bank:post.entry", "Log:post.entry", True),
-        ("amount", "Ledger:post.entry", "Log:add.entry", True),
-        ("cents id", "Bank:post.entry", "Log:add.entry", False),
-        ("amount id note", "Bank:undo.entry", "Log:add.entry", False),
-        ("amount id note", "Bank:post.entry", "Bank:post.entry", False),
-    ],
-)
-def test_a_renamed_type_may_change_if_it_is_alone_in_the_same_annotation(
-    fields, place, other_place, followed
-):
-    def declaring(name, fields, place):
-        types = {name: ["fields", *fields.split()], "a.Other": ["fields", "x"]}
-        return Declaration({}, types, {name: [place], "a.Other": [other_place]})
-
-    before, present = (
-        declaring("a.Debit", "amount id", "Bank:post.entry"),
-        declaring("a.Charge", fields, place),
-    )
-    assert Declaration.decode(before.encode()) == before
-    assert renamed_types([before], present, present.types) == [("a.Debit", "a.Charge")] * followed
+from quorate.registry.records.declarations import Declaration
 
 
 def test_a_recorded_rename_drops_fields_of_messages_but_not_of_states():
@@ -85,7 +39,7 @@ def debit():
 def test_a_moved_type_needs_no_record_but_a_record_can_tell_it_apart():
     exports = exporting("b.Debit")
     assert Codec(exports).decode(debit()) == exports.exported[0](5)
-    exports.follow_renames({}, [["a.Debit", "b.Debit"]])
+    exports.follow_renames({}, [{"a.Debit": ["fields"], "b.Debit": ["fields"]}])
     with pytest.raises(DecodeError):
         Codec(exports).decode(debit())
 
