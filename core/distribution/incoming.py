@@ -202,10 +202,10 @@ class Incoming:
                 peer.name,
                 error,
             )
+            refusal = NotCallable(f"{kernel.name} cannot decode the arguments, so nothing happened: {error}")
+            kernel.note_refusal(reply, "", refusal)
             if reply is not None:
-                reply.fail(
-                    NotCallable(f"{kernel.name} cannot decode the arguments, so nothing happened: {error}")
-                )
+                reply.fail(refusal)
             return
         try:
             if cell is None:  # it may be for a service of the node, such as the start of a task

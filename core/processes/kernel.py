@@ -17,7 +17,16 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, NoProcess, QuorateError, RemoteError
+from quorate.core.errors import (
+    Busy,
+    CallCycle,
+    CallError,
+    EncodeError,
+    NoProcess,
+    NotCallable,
+    QuorateError,
+    RemoteError,
+)
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger, Summaries
 from quorate.core.runtime.slices import Overtime
@@ -100,6 +109,8 @@ class Kernel:
         self.paused_s: Callable[[Pid, float], float] | None = None
         """For how long a process has been kept waiting at its gate since a time. See `TimeLimit`."""
         self.tracer: Tracer | None = None
+        # For tests. It hears of each message that gets `NotCallable` from a server here: its caller if it has one, and its method.
+        self.on_refusal: Callable[[object, str, NotCallable], None] | None = None
         self.listener: Listener | None = None
         self.owner: object = None  # the node, which sets this
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
@@ -375,6 +386,11 @@ class Kernel:
             cell.accept_large(request, size_bytes)
         else:
             cell.accept(request)
+
+    def note_refusal(self, caller: object, method: str, error: NotCallable) -> None:
+        """See `on_refusal`. The method is empty if the message cannot be decoded."""
+        if self.on_refusal is not None:
+            self.on_refusal(caller, method, error)
 
     def warn_of_dropped_cast(self, receiver: str, error: Exception) -> None:
         """A cast does not fit its receiver, and no caller learns of that."""

@@ -23,11 +23,11 @@ SUMMARY_S = 1.0  # before the first summary; each further one takes twice as lon
 NAMES_SHOWN = 3  # in the text of a summary
 NAMES_LIMIT = 1000  # in its facts
 EXAMPLE_LIMIT = 300  # characters of the first record that a summary repeats
-# These end a warning that a correct program can get, so it fails no `Sandbox`.
+# These end a warning that a correct program can get, so it fails no `Sandbox`, unless it is a `LOSS`.
 ADVICE = " [advice]"  # about the way that the program is written
 NOTICE = " [notice]"  # about a message that has failed or was held up, which may be intended
 # The `extra` of a record that tells of data that was lost or counts twice, whatever its level and its mark. A warning of a mere risk
-# is none. pytest's summary shows these records (`pytest_quorate.py`).
+# is none. Such a record fails a `Sandbox` and a `sim_test`. In other tests, pytest's summary shows it (`pytest_quorate.py`).
 LOSS: Mapping[str, object] = MappingProxyType({"quorate_loss": True})
 
 FIELDS = ("quorate_node", "quorate_name", "quorate_fence", "quorate_pid")

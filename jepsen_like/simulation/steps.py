@@ -21,6 +21,7 @@ from .resting import RestingLoop
 R = TypeVar("R")
 
 PROBLEMS_LIMIT = 1000
+LOST = "lost"  # in place of the mark of a record that tells of lost or doubled data
 _LOGGERS = [logging.getLogger(f"quorate.{name}") for name in ("process", "registry", "supervisor")]
 
 
@@ -41,9 +42,9 @@ class _Heard(logging.Handler):
         self.problems = defaultdict[str, list[Problem]](list)
 
     def emit(self, record: logging.LogRecord) -> None:
+        loss = record if hasattr(record, "quorate_loss") else None
         mark = mark_of(record.getMessage()) if record.levelno == logging.WARNING else ""
-        if len(problems := self.problems[mark]) < PROBLEMS_LIMIT:
-            loss = record if hasattr(record, "quorate_loss") else None
+        if len(problems := self.problems[LOST if loss else mark]) < PROBLEMS_LIMIT:
             problems.append(Problem(self.format(record), loss))
 
 
@@ -53,7 +54,7 @@ class Steps(LoopThread):
     def __init__(self, limit_s: float) -> None:
         self.loop = RestingLoop()
         self.limit_s = limit_s
-        # The warnings and errors that the nodes have logged about objects, by `mark_of`.
+        # The warnings and errors that the nodes have logged about objects, by `mark_of` or `LOST`.
         self.problems = defaultdict[str, list[Problem]](list)
         self._program = Program(self.loop)
         self._random: tuple[Any, ...] | None = None  # the state of the module `random` in the simulation
@@ -109,7 +110,7 @@ class Steps(LoopThread):
 
     @contextmanager
     def _listening(self) -> Iterator[None]:
-        """A step that raises has told the test of its problems, but not of its marked warnings."""
+        """A step that raises has told the test of its problems, but not of losses and marked warnings."""
         handler = _Heard(logging.WARNING)
         for logger in _LOGGERS:
             logger.addHandler(handler)

@@ -10,9 +10,11 @@ import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from quorate.core import ConfigError, DecodeError, Exports, NotCallable, RemoteError, Request
+from quorate.core.distribution.remote_reply import RemoteReply
 from quorate.core.runtime.signatures import signature
 from quorate.core.values.exports import is_pool
 from quorate.jepsen_like.coverage import VersionMoves
@@ -29,6 +31,7 @@ from quorate.registry import DoesNotStart
 from quorate.registry.records.failures import Address
 from quorate.registry.records.state_events import WHY_DROPPED, Drop
 from quorate.registry.records.troubles import DROP, OUTBOX, REMINDER, REPEATED, stored_text
+from quorate.registry.singletons.inbox import Routed
 from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.message import Message
 from quorate.registry.singletons.shards.site import Site
@@ -124,7 +127,7 @@ class Rehearsal:
         return {name: VersionMoves(moves[name, NEW_VERSION], moves[name, OLD_VERSION]) for name in names}
 
     def verdict(self, error: BaseException | None, doubts: Sequence[str]) -> Verdict:
-        """`error` is that of the test. With one, a single failed start or refused call is reported, as its likely cause."""
+        """`error` is that of the test. With one, a single failed start is reported, as its likely cause."""
         seen = self._seen
         problems = [
             f"{name} does not start on version {version}, in a deploy from version 1 to 2: {errors[-1]}"
@@ -132,9 +135,7 @@ class Rehearsal:
             for (name, version), errors in seen.failed_starts.items()
             if len(errors) >= REPEATED or error is not None
         ]
-        problems += seen.lost_messages.values()
-        if error is not None:
-            problems += seen.refused_calls.values()
+        problems += seen.refusals.values()
         problems += dict.fromkeys(text for one in self._observers for text in one.drops())
         problems += self._left_behind()
         if error is not None:
@@ -186,7 +187,19 @@ class Rehearsal:
             self._observe(event.node)
 
     def _observe(self, name: str) -> None:
-        self._observers.append(_Observer(name, self._sim.node(name), self._seen))
+        node = self._sim.node(name)
+        self._observers.append(_Observer(name, node, self._seen))
+        node.kernel.on_refusal = partial(self._refused, node.version)
+
+    def _refused(self, version: str, caller: object, method: str, error: NotCallable) -> None:
+        """Note what no `_Observer` sees. The sender of a cast to a plain process is unknown, so any node may be it."""
+        if (isinstance(caller, Message) and method.isidentifier()) or not _does_not_fit(method, error):
+            return
+        versions = {self._sim.full(name): one for name, one in self.rollout.versions().items()}
+        senders = versions.values() if caller is None else [versions.get(_node_of(caller))]
+        if OTHER[version] in senders:
+            text = f"version {version} cannot take a call of version {OTHER[version]}: {error}"
+            self._seen.refusals.setdefault((version, method), text)
 
 
 class _Seen:
@@ -201,8 +214,7 @@ class _Seen:
         self.own_errors: dict[
             tuple[Site, str], str
         ] = {}  # by process and class: the last that has ended an object
-        self.refused_calls: dict[tuple[str, str], str] = {}  # by class and method. A caller may handle these
-        self.lost_messages: dict[tuple[str, str], str] = {}  # likewise, but nobody waits for these
+        self.refusals: dict[tuple[str, str], str] = {}  # by class or version, and method
         self.stored_failures: set[tuple[bytes, str, int]] = (
             set()
         )  # shard, node and try: those that were counted
@@ -242,8 +254,7 @@ class _Observer(ShardObserver):
         if here is None or there is None or (why := _why_not(here, request)) is None:
             return
         if _why_not(there, request) is None:
-            found = self._seen.refused_calls if message.origin.waits else self._seen.lost_messages
-            found[name, request.method] = (
+            self._seen.refusals[name, request.method] = (
                 f"{name}.{request.method} on version {self.version} cannot take a call of version {other}: {why}"
             )
 
@@ -273,7 +284,7 @@ class _Observer(ShardObserver):
                 seen.start_failed(site.class_of(shard), versions[failure.node], failure.error)
         for trouble in list_troubles(site.store, site.directory, None):
             if trouble["kind"] in (OUTBOX, REMINDER) and _is_refusal(trouble):
-                seen.lost_messages[trouble["class"], trouble["method"]] = (
+                seen.refusals[trouble["class"], trouble["method"]] = (
                     f"{trouble['title']}, in a deploy from version 1 to 2: {trouble['error']}"
                 )
 
@@ -311,6 +322,26 @@ def _is_raised(error: BaseException, kind: type[Exception]) -> bool:
     """Whether an operation or its callee has raised an error of this kind."""
     in_callee = isinstance(error, RemoteError) and error.type_name.endswith(f".{kind.__name__}")
     return in_callee or isinstance(error, kind)
+
+
+def _node_of(caller: object) -> str:
+    """The name of a caller's node. Empty for one that has called without a link or a router."""
+    match caller:
+        case RemoteReply():
+            return caller.node
+        case Routed():
+            return caller.envelope.router.node
+        case Message():
+            return _node_of(caller.caller)
+        case _:
+            return ""
+
+
+def _does_not_fit(method: str, error: NotCallable) -> bool:
+    """Whether the method or its arguments are the cause. Quorate's own variants of a method have other characters, and may be missing."""
+    if error.reason == "no method":
+        return method.isidentifier()
+    return not method or (error.reason is None and str(error).endswith("; nothing happened"))
 
 
 def _is_refusal(trouble: dict[str, Any]) -> bool:

@@ -1,10 +1,8 @@
 """How a pytest test fails: its message, and the report that it keeps."""
 
-import logging
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -51,26 +49,6 @@ class Reports:
     def shown(self, path: Path) -> str:
         here = self._config.invocation_params.dir
         return str(path.relative_to(here) if path.is_relative_to(here) else path)
-
-
-class _SeedNamer(logging.Handler):
-    def __init__(self, seed: int) -> None:
-        super().__init__(logging.WARNING)
-        self._seed = seed
-
-    def emit(self, record: logging.LogRecord) -> None:
-        record.quorate_seed = self._seed
-
-
-@contextmanager
-def naming_seed(seed: int) -> Iterator[None]:
-    """Add the seed to the library's warnings, so that pytest's summary can say which seed has lost data."""
-    logger, handler = logging.getLogger("quorate"), _SeedNamer(seed)
-    logger.addHandler(handler)
-    try:
-        yield
-    finally:
-        logger.removeHandler(handler)
 
 
 def reasons(record: RunRecord) -> list[str]:

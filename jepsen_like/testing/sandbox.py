@@ -15,7 +15,7 @@ from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 from quorate.jepsen_like.simulation.clock import EPOCH_S
 from quorate.jepsen_like.simulation.errors import Hang, SimulationError
 from quorate.jepsen_like.simulation.pair import CALLER, OWNER, Pair
-from quorate.jepsen_like.simulation.steps import Steps
+from quorate.jepsen_like.simulation.steps import LOST, Steps
 from quorate.loop_thread import LoopThread
 from quorate.node import Node
 
@@ -70,7 +70,7 @@ class Sandbox(SyncClient):
                 steps.run(self._quiet())
         finally:
             steps.end()
-        if kind is None and (problems := steps.problems[""]):
+        if kind is None and (problems := steps.problems[LOST] + steps.problems[""]):
             raise SimulationError(
                 "the objects had problems that no call has raised. If the test expects them, assert on `box.problems()`.\n"
                 + "\n".join(list(dict.fromkeys(one.text for one in problems))[:SHOWN])
@@ -81,9 +81,9 @@ class Sandbox(SyncClient):
 
         If any are left at the end of the `with` block, it raises `SimulationError`, except for warnings marked `[notice]`.
         Warnings marked `[advice]` fail nothing either, and are returned only with `advice=True`.
-        pytest's summary shows each warning of lost or doubled data that the test has not fetched here.
+        A record of lost or doubled data is always returned, and fails the block otherwise, even if a call has raised.
         """
-        marks = ("", NOTICE, ADVICE) if advice else ("", NOTICE)
+        marks = ("", LOST, NOTICE, ADVICE) if advice else ("", LOST, NOTICE)
         return [one.fetch() for mark in marks for one in self._opened().problems.pop(mark, ())]
 
     @property

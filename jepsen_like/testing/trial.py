@@ -6,7 +6,7 @@ does not depend on pytest.
 
 import asyncio
 import traceback
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -26,6 +26,7 @@ from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.verdict import Verdict, judge
 
 from .clients import Clients
+from .losses import Losses
 from .mistakes import Awaits, verdicts_in
 from .rehearsal import OLD_VERSION, Rehearsal, Upgrade
 from .table import check_tables, goals_of_tables
@@ -52,6 +53,7 @@ class Scenario:
     upgrade: Upgrade | None = None
     grace_s: float = 0.0
     lossless_store: bool = False
+    expected_losses: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,12 +128,17 @@ class _TestBody(Body):
         self.warnings: tuple[str, ...] = ()
         self._scenario = scenario
         self._awaits = Awaits()
+        self._losses = Losses(scenario.expected_losses)
         self._returned: Checked = [], []
         self._tables: list[Verdict] = []
         self._rehearsal: Rehearsal | None = None
         self._left_deploy = False  # the body has returned before the end of the deploy
 
     async def play(self, run: Run[Body]) -> None:
+        with self._losses.collecting():
+            await self._play(run)
+
+    async def _play(self, run: Run[Body]) -> None:
         sim, nemesis = run.sim, run.nemesis
         until_s = sim.now + self.spec.time_s
         deploying = None
@@ -177,6 +184,7 @@ class _TestBody(Body):
         if self._rehearsal is not None:
             is_early = self._left_deploy and bool(run.history.pairs())
             verdicts.append(self._rehearsal.verdict(run.error, [_EARLY] if is_early else []))
+        verdicts += self._losses.verdicts()
         if run.error is None and (doubts := unserved(run.history)):
             verdicts.append(judge("evidence", [], 0, "nothing was tested", doubts=doubts))
         elif run.error is None and self.spec.plan:

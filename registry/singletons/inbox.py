@@ -147,6 +147,7 @@ class Inbox:
         except DecodeError as error:
             text = f"{decode_name(self._name)!r} did not handle the message, because it cannot be decoded: {error}"
             refusal = NotCallable(text)
+            self.site.kernel.note_refusal(routed, "", refusal)
             if not envelope.message.call:
                 self.site.kernel.warn_of_dropped_cast(repr(decode_name(self._name)), refusal)
             routed.fail(refusal)

@@ -138,7 +138,7 @@ def use_and_leave(tab):
         tab.call(Tab.leave)
 
 
-def test_a_sandbox_shows_a_drop_and_does_not_fail():
+def test_a_sandbox_shows_a_drop_but_no_restart():
     with quorate.Sandbox(Tab) as box:
         use_and_leave(box.entity(Tab, "ada"))
         box.settle()
@@ -148,9 +148,6 @@ def test_a_sandbox_shows_a_drop_and_does_not_fail():
             box.entity(Tab, "ada").call(Tab.look)
             box.restart(crash=crash)
         assert box.problems(advice=True) == []
-        for key in range(5):
-            use_and_leave(box.entity(Tab, key))
-        box.advance(5)
 
 
 @pytest.mark.long

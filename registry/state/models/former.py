@@ -46,7 +46,9 @@ class _Replaced:
     table: "ref[Table[Any, Any]] | None" = None  # weak, because it would keep its rows in use
     guard: Guard | None = None
     is_recent: bool = True  # the open transaction has replaced it
-    is_batch: bool = False
+    is_batch: bool = (
+        False  # the program has taken it out of the state to work it off, so its changes are no loss
+    )
     fields: Snapshot | None = None  # of the instance
     has_put: bool = False  # the open transaction has assigned a row
 
@@ -142,13 +144,13 @@ class Former(dict[int, _Replaced]):
                     one.guard.restore(live)
 
     def ended(self, live: set[int]) -> None:
-        paths: dict[str, str] = {}  # by warning
+        paths: dict[tuple[str, bool], str] = {}  # by warning, and whether it tells of a loss
         for key in list(self):
             one = self.pop(key)
             if id(value := one.value()) in live:
                 continue
             if one.changed(live):
-                paths[one.warning()] = one.path
+                paths[one.warning(), not one.is_batch] = one.path
             if value is None:
                 continue
             if one.is_recent or one.changed(()):
@@ -157,8 +159,8 @@ class Former(dict[int, _Replaced]):
                 one.guard.leave_out(live)
             one.is_recent = one.has_put = False
             self[key] = one
-        for warning, path in paths.items():
-            self._warn(warning.format(path), loss=True)
+        for (warning, is_loss), path in paths.items():
+            self._warn(warning.format(path), loss=is_loss)
 
     def _on_write(self, key: int, path: str, rows: Rows, puts: bool) -> None:
         if not puts or rows.is_connected() or key not in self:
@@ -166,4 +168,4 @@ class Former(dict[int, _Replaced]):
         if not self[key].is_recent and self._writes():
             self[key].has_put = True
         else:
-            self._warn(self[key].warning().format(path), loss=True)
+            self._warn(self[key].warning().format(path), loss=not self[key].is_batch)

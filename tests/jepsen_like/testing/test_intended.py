@@ -1,4 +1,4 @@
-"""What a program may do on purpose is only advice. These tests also pass on release 0.5.0."""
+"""What a program may do on purpose is only advice."""
 
 import asyncio
 from collections import defaultdict
@@ -52,9 +52,6 @@ class Work:
     limits: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
 
 
-SHOWN = []
-
-
 class Worker(quorate.Durable[Work]):
     def fill(self):
         self.state.items += [1, 2]
@@ -73,56 +70,16 @@ class Worker(quorate.Durable[Work]):
     def work_off_queue(self):
         self.queue[0].reverse()
 
-    def close(self):
-        old, self.state = self.state, Work()
-        old.items.reverse()
-        return old.items
-
     def work_off(self):
         self.batch.pop(1)
 
     def set_default(self):
         self.state.limits = defaultdict(lambda: 5, ada=1)
 
-    def show_new_state(self):
-        self.state = new = Work()
-        new.tries += 1
-        SHOWN[:] = [new]
-
-
-class Retries(quorate.Durable[Work]):
-    def take_over(self, page):
-        if page is not None:
-            self.state.tries = 3
-
-    async def turn_to(self, page):
-        await self.checkpoint(page)
-
-    def attempt(self):
-        self.state.tries -= 1
-        return self.state.tries
-
-
-class Stock(quorate.Durable):
-    def order(self):
-        self.node.entity(Stock, "shelf").after_save(Stock.reserve)
-
-    @quorate.raises(LookupError)
-    def reserve(self):
-        self.count_refusal(None)
-        raise LookupError
-
-    @quorate.on_refused
-    def count_refusal(self, refused):
-        self.state["refusals"] = self.state.get("refusals", 0) + 1
-
-    def refusals(self):
-        return self.state["refusals"]
-
 
 @pytest.fixture
 def box():
-    with quorate.Sandbox(Tab, MergingTab, Slow, Worker, Retries, Stock) as box:
+    with quorate.Sandbox(Tab, MergingTab, Slow, Worker) as box:
         yield box
 
 
@@ -157,26 +114,10 @@ def test_an_object_exits_after_a_checkpoint(box):
         "fill swap_list work_off",
         "fill swap_table work_off",
         "fill queue_list work_off_queue",
-        "fill close",
         "set_default",
-        "show_new_state",
     ],
 )
 def test_a_state_is_used_as_a_plain_object(box, steps):
     for step in steps.split():
         box.entity(Worker, 1).call(getattr(Worker, step))
     assert problems(box) == []
-
-
-def test_take_over_resets_a_field_to_a_value_that_is_also_in_the_checkpoint(box):
-    box.entity(Retries, 1).call(Retries.turn_to, 3)
-    for _ in range(3):
-        box.restart()
-        assert box.entity(Retries, 1).call(Retries.attempt) == 2
-    assert problems(box) == []
-
-
-def test_a_class_without_a_model_counts_its_refusals(box):
-    box.entity(Stock, "shop").call(Stock.order)
-    assert problems(box) == []
-    assert [box.entity(Stock, key).call(Stock.refusals) for key in ("shop", "shelf")] == [1, 1]

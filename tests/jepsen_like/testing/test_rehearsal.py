@@ -1,6 +1,7 @@
 """`sim_test(upgrade_to=...)`: its steps, its counts and its verdicts. `tests/planted/deploys` has the common mistakes, under faults."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -194,6 +195,47 @@ def test_a_failure_names_the_class_and_the_versions(new: type, operation: Any, f
     assert trial.record.outcome == "invalid"
     assert found in problems(trial)
     assert "rollback=False" not in problems(trial)
+
+
+class Socket(quorate.GenServer):
+    def limit(self, watts: int) -> None: ...
+
+
+class NextSocket(quorate.GenServer):
+    def limit(self, watts: int, phases: int = 1) -> None: ...
+
+
+class WithPhases(quorate.Durable[Count], name="counter"):
+    def add(self, phases: int = 1) -> None: ...
+
+
+async def limit_sockets(node: quorate.Node) -> None:
+    is_new = node.version == "2"
+    if not node.groups.members("sockets", local=True):
+        node.groups.join("sockets", await node.start(NextSocket if is_new else Socket))
+    for member in node.groups.members("sockets"):
+        with suppress(quorate.QuorateError):
+            await node.ref(member.pid, NextSocket).call(NextSocket.limit, 11, *[3] * is_new)
+
+
+async def add_phases(node: quorate.Node, *, has_key: bool = False) -> None:
+    for key in range(6):
+        counter = node.entity(node.exports.servers()["counter"], key)
+        with suppress(quorate.QuorateError):
+            counter = counter.once(node.name) if has_key else counter
+            await counter.call(WithPhases.add, *[3] * (node.version == "2"))
+
+
+async def add_phases_once(node: quorate.Node) -> None:
+    await add_phases(node, has_key=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("operation", [limit_sockets, add_phases, add_phases_once])
+def test_a_refused_call_fails_the_seed_although_its_error_is_caught(operation: Any) -> None:
+    trial = rehearse(WithPhases, operation, old=AlarmWithoutRing)
+    assert trial.error is None and trial.record.outcome == "invalid"
+    assert "version 1 cannot take a call of version 2" in problems(trial)
 
 
 @pytest.mark.long

@@ -66,11 +66,11 @@ def test_verdicts_coverage_warnings_and_reports_are_those_of_one_process(tmp_pat
     alone, forked = tmp_path / "a", tmp_path / "b"
     code, output = pytest_in(alone, "")
     for words in (
-        "3 failed, 4 passed",
+        "4 failed, 3 passed",
         "seed 4: invalid",
         "seed 6: invalid",
         "in seed 3",
-        "test_loses (seed 4)",
+        "expected_losses=[",
         "reconcile never ran",
     ):
         assert words in output

@@ -1,4 +1,4 @@
-"""A class without `name=` is renamed, so its entities start empty. The mend exports it with `formerly`."""
+"""A class without `name=` is renamed, so its entities would start empty. The mend exports it with `formerly`."""
 
 from dataclasses import dataclass
 

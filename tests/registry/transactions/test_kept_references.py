@@ -399,7 +399,7 @@ def test_an_attribute_of_a_state_without_a_model_is_a_cache_with_a_notice():
         assert ["Use self.state['count']" in text for text in box.problems()] == [True]
 
 
-def test_a_write_to_a_kept_table_in_the_replacing_message_fails_no_sandbox(caplog):
+def test_a_write_to_a_kept_table_in_the_replacing_message_is_reported():
     kept = []
 
     class Swapper(quorate.Durable[Purse]):
@@ -413,4 +413,4 @@ def test_a_write_to_a_kept_table_in_the_replacing_message_fails_no_sandbox(caplo
     with quorate.Sandbox(Swapper) as box:
         box.entity(Swapper, 1).call(Swapper.keep)
         box.entity(Swapper, 1).call(Swapper.swap_and_fill)
-    assert "copy it first [notice]" in caplog.text
+        assert "copy it first" in box.problems()[0]
