@@ -648,6 +648,20 @@ class Tasks(Saves):
         self.add()
         await asyncio.shield(self.checkpoint())
 
+    async def add_and_start_saving(self):
+        self.add()
+        self.start_saving("given")
+
+    async def save_present(self):
+        await self.checkpoint(self.hand_over())
+
+    async def save_ahead_and_fail_late(self):
+        self.add()
+        await asyncio.sleep(2)
+        await self.checkpoint(self.hand_over() | {"given": 1})
+        self.add("given")
+        await self.only_fail(12)
+
     async def save_shielded(self):
         await asyncio.shield(self.checkpoint({"n": 1}))
         self.add()
@@ -655,7 +669,7 @@ class Tasks(Saves):
     async def save_half(self):
         self.add("half")
         try:
-            await self.checkpoint(self.hand_over())
+            await self.checkpoint(self.hand_over() | {"given": 1})
         finally:
             await asyncio.sleep(0.5)
 
@@ -760,6 +774,25 @@ async def test_a_message_may_await_a_shielded_checkpoint_beside_a_given_one(stag
         await stage.sim.run_for(0.7)
         await stage.tell("add_and_save_shielded")
     assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Tasks)
+async def test_a_checkpoint_that_has_waited_in_vain_undoes_no_later_one(stage):
+    await stage.tell("later", "save_present", 1)
+    await stage.ask("save_ahead_and_fail_late")
+    assert await stage.ask("read") == stage.all_are({"n": 1, "given": 1})
+
+
+@on_stage(Tasks)
+async def test_a_checkpoint_of_the_present_state_holds_back_no_copy(stage):
+    await stage.tell("read")
+    with stage.slow_writes(1):
+        added = [begin(stage, "add_and_start_saving") for _ in range(3)]
+        await stage.sim.run_for(0.3)
+        await stage.ask("fail", "bug", 2)
+    for replies in added:
+        assert await replies == stage.all_are(None)
+    assert await stage.ask("read") == stage.all_are({"n": 3})
 
 
 @on_stage(Tasks)
@@ -889,6 +922,40 @@ async def test_a_checkpoint_that_reconcile_does_not_await_undoes_nothing(stage):
     await stage.tell("read")
     stage.sim.kill(SECOND)
     assert await stage.ask("read") == stage.all_are(MERGED | {"last": 1})
+
+
+class SavesAhead(Saves):
+    """A task saves a new state while `reconcile` waits."""
+
+    def begin(self):
+        async def work():
+            await self.merging.wait()
+            await asyncio.sleep(0.1)
+            saving = asyncio.create_task(self.checkpoint(self.hand_over() | {"given": 1}))
+            self.add("given")
+            await saving
+            self.notes.append("returned")
+
+        self.merging = asyncio.Event()
+        self.task = asyncio.create_task(work())
+
+    async def reconcile(self, parked):
+        if hasattr(self, "merging"):
+            self.merging.set()
+            await asyncio.sleep(60)
+
+
+@on_stage(SavesAhead)
+async def test_a_state_that_is_assigned_before_its_checkpoint_is_awaited_is_saved_in_a_merge(stage):
+    await stage.tell("add", "parked")
+    await cut_off(stage)
+    await stage.pin(SECOND)
+    await stage.tell("begin")
+    stage.sim.heal()
+    await stage.until(lambda: all(notes(stage, one.key) for one in stage.subjects))
+    stage.sim.kill(SECOND)
+    await stage.sim.run_for(CUT_S)
+    assert {state.get("given") for state in (await stage.ask("read")).values()} == {1}
 
 
 @on_stage(Merges)

@@ -272,7 +272,7 @@ class Run:
     async def _checkpoint_given(self) -> None:
         data = Encoded(self.memory - {HALF} | {"given"})
         with suppress(ClaimLost, OutcomeUnknown):
-            await self.copy.checkpoint_of(data, partial(self.secure, data, has_merged=False), None)()
+            await self.copy.checkpoint_of(data, partial(self.secure, has_merged=False), None)()
             self.memory |= {"given"}
             self.promised |= {"given"}
             self.reached.append(GIVEN)

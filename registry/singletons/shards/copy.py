@@ -26,7 +26,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from quorate.consensus import OutcomeUnknown
+from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import (
     CalleeExited,
     ProcessControl,
@@ -76,6 +76,9 @@ class Original(Protocol):
     def hold_merge(self, fence: int) -> None: ...
 
 
+type _Write = Callable[[bytes], Awaitable[None]]  # one attempt to save a given state
+
+
 class _Waiting(NamedTuple):
     answer: Answer
     needs_save: bool
@@ -85,6 +88,7 @@ class Copy:
     """See `Copier`. Its first read raises what `hand_over` raises, and `EncodeError`. `saved` is what the store has."""
 
     __slots__ = (
+        "_attempts",
         "_before_step",
         "_checkpoints",
         "_control",
@@ -143,6 +147,7 @@ class Copy:
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
         self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
+        self._attempts = 0  # checkpoints of the present state that need the lock
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
         self._writer: asyncio.Task[None] | None = None
@@ -447,33 +452,58 @@ class Copy:
 
         return rest
 
-    def checkpoint_of(self, data: bytes, write: Callable[[], Awaitable[None]], merged: int | None) -> Rest:
-        """Begin to save a state that the user has given, which becomes the copy. Its rest raises what `write` raises, and `ClaimLost`.
+    def checkpoint_of(self, data: bytes, write: _Write, merged: int | None) -> Rest:
+        """Begin to save a state that the user has given. Its rest raises what `write` raises, and `ClaimLost`.
 
-        If it is just the memory, and that has half of another's message, a later copy stands for it.
+        If that is the memory, a copy stands for it. Any other state becomes the copy, and its caller is expected to assign it.
         """
-        is_free = self._may_copy(is_whole=self._control.cell.has_whole_state())
-        is_memory = (self.is_merging or not is_free) and data == self._peek()
+        is_memory = len(data) <= CHECKPOINT_BYTES and data == self._peek()
         if not (self.is_merging or is_memory):
             return self._give(data, write)
-        reachable("shards: a checkpoint waits for a message or a merge")
         copied, meets_merge = self._copy_soon(), self.is_merging
 
         async def rest() -> None:
-            is_present = is_memory or data == self._peek()
-            has_waited = await self._wait_for_copy(copied, merged, takes=is_present)
+            is_assigned = not is_memory and data == self._peek()  # between the call and now
+            is_present = is_memory or is_assigned
+            is_copied = await self._wait_for_copy(
+                self._copy_soon() if is_assigned else copied, merged, takes=is_present
+            )
             if merged is not None and self._ends_merge():
                 await self.save_merged(self._read() if is_present else data, merged)
-            elif has_waited and is_present:
+            elif copied is None and not meets_merge:
+                await self._write_copy(write)
+            elif is_copied and is_present:
                 await self._wait_for_save()
             elif (meets_merge or self.is_merging) and not (
                 self.is_merging and self._may_copy(is_whole=False)
             ):
                 raise ClaimLost(self._one.term, self._one.fence)  # it would undo the merge
-            else:
-                await self._give(data, write)()
+            else:  # the message that is halfway may be waiting for this checkpoint
+                await self._after_checkpoints()
+                await self._give((is_present and self._peek()) or data, write)()
 
         return rest
+
+    async def _write_copy(self, write: _Write) -> None:
+        """Make one attempt, so that the caller learns of an outage. The copy stays, and may be saved later."""
+        self._attempts += 1
+        try:
+            async with self._writing():
+                self._require_unspoilt()
+                await write(data := self.data)
+                self._is_dirty = data is not self.data
+                self._note_progress()
+        except NoQuorum as error:
+            raise OutcomeUnknown(f"the state of {self._one} is not saved yet: {error}") from error
+        finally:
+            self._attempts -= 1
+
+    async def _after_checkpoints(self) -> None:
+        """Wait until the given states so far are written, and their callers have gone on."""
+        if self._checkpoints:
+            await asyncio.wait(self._checkpoints)
+            for _ in range(CALLER_TURNS):
+                await asyncio.sleep(0)
 
     def _copy_soon(self) -> "asyncio.Future[bool] | None":
         """Take a copy now if that is possible. Otherwise return the wait for the next one. Raises as `save` does."""
@@ -486,6 +516,7 @@ class Copy:
             return None
         if self._is_unchanged():
             return None
+        reachable("shards: a checkpoint waits for a message or a merge")
         if is_whole and not self.is_merging:
             self._follow(self._peek())  # it waits with a whole state
         self._is_current, self._is_wanted = False, True
@@ -546,11 +577,11 @@ class Copy:
             "a message" if request is None else request.method,
         )
 
-    def _give(self, data: bytes, write: Callable[[], Awaitable[None]]) -> Rest:
+    def _give(self, data: bytes, write: _Write) -> Rest:
         """Write a given state after the earlier ones. From now until then, no copy is taken."""
         cell = self._control.cell
-        is_whole = cell.has_whole_state()
-        is_own = is_whole and cell.last_message() is not None and not self.is_merging
+        is_whole, message = cell.has_whole_state(), cell.last_message()
+        is_own = is_whole and message is not None and not self.is_merging
         if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
@@ -560,8 +591,8 @@ class Copy:
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
-            if (task.cancelled() or task.result()) and is_own:  # the copy may lack its changes
-                self._before_step, self._is_harmless = None, False
+            if (task.cancelled() or task.result()) and is_own and cell.last_message() is message:
+                self._before_step, self._is_harmless = None, False  # the copy may lack its changes
             self._renew_after(CALLER_TURNS)
 
         async def rest() -> None:
@@ -571,14 +602,15 @@ class Copy:
         task.add_done_callback(ended, context=Context())
         return rest
 
-    async def _write_given(self, data: bytes, write: Callable[[], Awaitable[None]]) -> Exception | None:
+    async def _write_given(self, data: bytes, write: _Write) -> Exception | None:
         """Returns the error for the caller. While the write may have happened, the next owner may begin with it, so it is the copy."""
         async with self._writing():
             before = self.data
             try:
-                self._require_unspoilt()
+                if self.is_over or self.is_spoilt:
+                    return ClaimLost(self._one.term, self._one.fence)
                 self._replace(data)
-                await write()
+                await write(data)
             except Exception as error:  # noqa: BLE001 -- it is raised where the checkpoint is awaited
                 if isinstance(error, QuorateError) and not isinstance(error, OutcomeUnknown):
                     self.data = before
@@ -628,7 +660,7 @@ class Copy:
         finally:
             if self._writer is asyncio.current_task():
                 self._writer = None
-                if not (self._checkpoints or self.is_merging):
+                if not (self._checkpoints or self._attempts or self.is_merging):
                     self._lock = None  # a node may have very many objects
 
     async def _write(self) -> None:
@@ -671,8 +703,7 @@ class Copy:
         """
         self.is_merging, self._is_current = True, False
         try:
-            if self._checkpoints:
-                await asyncio.wait(self._checkpoints)  # and so for their callers to go on
+            await self._after_checkpoints()
             async with self._writing():
                 self._require_unspoilt()
                 self._take()
