@@ -87,3 +87,26 @@ def test_a_command_ends_with_the_process_and_the_node_leaves_the_loop_as_it_was(
         assert asyncio.get_running_loop().get_task_factory() is factory
 
     run(main())
+
+
+class Closer(GenServer):
+    def close(self, node):
+        self.task = asyncio.create_task(node.close())
+
+
+def test_a_task_of_a_registered_process_can_close_its_node():
+    async def main():
+        async with Node("a@127.0.0.1", cookie="only for this test", store="memory") as node:
+            closer = await node.start(Closer)
+            await node.registry.register("x", closer)
+            closed, close = asyncio.Event(), node.store.close
+
+            async def close_store():
+                await close()
+                closed.set()
+
+            node.store.close = close_store
+            await closer.call(Closer.close, node)
+            await closed.wait()
+
+    run(main())
