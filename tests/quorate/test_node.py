@@ -49,6 +49,8 @@ async def leader_of(nodes: Sequence[quorate.Node]) -> str:
 def test_a_cluster_of_one_grows_to_three_voters_and_more_nodes(tmp_path: Path) -> None:
     async def main() -> None:
         a, *others = await names("a", "b", "c", "d")
+        async with node(a, 1, tmp_path) as one:
+            await one.ready()
         async with node(a, 3, tmp_path) as one:
             await one.ready()
             claim = await one.registry.register("first", await one.start(Counter))
@@ -70,6 +72,8 @@ def test_a_majority_finds_itself_without_the_node_through_which_it_has_joined(tm
         a, b, c = await names("a", "b", "c")
         async with contextlib.AsyncExitStack() as stack:
             nodes = [await stack.enter_async_context(node(x, 3, tmp_path, cluster=[a])) for x in (a, b, c)]
+            for each in nodes:
+                await each.ready(timeout_s=30)
             while len(nodes[0].store.status().voters) < 3:  # noqa: ASYNC110 -- there is no event for it
                 await asyncio.sleep(0.01)
         async with node(b, 3, tmp_path, cluster=[a]) as two, node(c, 3, tmp_path, cluster=[a]) as three:

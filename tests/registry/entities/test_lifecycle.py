@@ -103,8 +103,15 @@ class Awkward(Job):
         return "done"
 
     async def race(self) -> None:
-        _, saved = await asyncio.gather(self.retire(), self.checkpoint(7), return_exceptions=True)
+        async def save() -> None:
+            await self.checkpoint(7)
+
+        _, saved = await asyncio.gather(self.retire(), save(), return_exceptions=True)
         raise Exit("gone", reply=isinstance(saved, ClaimLost))
+
+    async def race_from_behind(self) -> None:
+        """The checkpoint begins at its call, and so before the deletion."""
+        await asyncio.gather(self.retire(), self.checkpoint(7))
 
 
 JOB = Name(Job, "x")
@@ -220,7 +227,13 @@ def test_a_job_in_progress_does_not_keep_a_retired_singleton_answering() -> None
 
 
 @pytest.mark.parametrize(
-    ("method", "reply"), [(Awkward.race, True), (Awkward.finish_slowly, "done"), (Awkward.leave_later, None)]
+    ("method", "reply"),
+    [
+        (Awkward.race, True),
+        (Awkward.race_from_behind, None),
+        (Awkward.finish_slowly, "done"),
+        (Awkward.leave_later, None),
+    ],
 )
 def test_the_state_of_a_retired_entity_does_not_come_back(method: Any, reply: object) -> None:
     async def main() -> None:
