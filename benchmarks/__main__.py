@@ -16,6 +16,7 @@ from .harness import TURN_LIMIT_MS, Result, Row, measure
 from .rows import (
     classes,
     cuts,
+    encryption,
     failover,
     first_calls,
     imports,
@@ -51,6 +52,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "models": models.rows,
     "names": names.rows,
     "remote": messages.remote_rows,
+    "encryption": encryption.rows,
     "local": messages.local_rows,
     "failover": failover.rows,
     "cuts": cuts.rows,

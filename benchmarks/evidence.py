@@ -112,6 +112,8 @@ LINES = (
     Line("register-grace", "Raft", "With a grace: registrations, 64 clients"),
     Line("singleton-call-grace", "Raft", "With a grace: call to a singleton on another node"),
     Line("some-singletons-grace", "Raft", "With a grace: starts of 3,000 singletons"),
+    Line("register-encrypted", "Raft", "Encrypted: registrations, 64 clients"),
+    Line("singleton-call-encrypted", "Raft", "Encrypted: call to a singleton on another node"),
     Line(
         "rollback",
         "simulated",

@@ -40,6 +40,7 @@ class Size:
     divisor: int = 1  # of the numbers of names, entities and the like
     preset: str = "lan"  # of the nodes that run entities on a database, and of a fleet
     grace_s: float = 0.0  # of the nodes of `Site.node`
+    encrypted: bool = False  # the links of those nodes, although they are on one machine
 
     def of(self, count: int) -> int:
         return max(2, count // self.divisor)
@@ -179,6 +180,8 @@ class Site:
         if self.size.grace_s:  # earlier releases do not know the argument
             options["grace_s"] = self.size.grace_s
         child = await self.worker()
+        if self.size.encrypted:
+            await child.run(worker.encrypt_links)
         child.name = name or f"node@127.0.0.1:{free_ports(1)[0]}"
         await child.run(worker.open_node, child.name, [_path(one) for one in exports], options)
         return child

@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
+lazy from unittest.mock import patch
 
 import psutil
 
@@ -58,6 +59,13 @@ class Host:
     def skip_turn(self) -> None:
         if self.meter is not None:
             self.meter.skip()
+
+
+async def encrypt_links(host: Host) -> None:
+    """Let this process take each peer for one on another machine."""
+    from quorate.core.authentication.route import EXPOSED  # earlier releases, which are peers, lack it
+
+    patch("quorate.core.links.connection.route_of", return_value=EXPOSED).start()
 
 
 async def open_node(host: Host, name: str, exports: list[str], options: dict[str, Any]) -> None:
