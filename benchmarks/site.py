@@ -202,6 +202,7 @@ class Site:
         environment = {**os.environ, "PYTHONPATH": f"{self._imports}{os.pathsep}{self._checkout}"}
         for name in ("PYTHONDONTWRITEBYTECODE", "QUORATE_STORE"):
             environment.pop(name, None)
+        environment["QUORATE_COOKIE"] = worker.COOKIE
         return environment
 
     async def _spawn(self, command: Sequence[object], options: dict[str, Any]) -> tuple[Process, Path]:

@@ -13,6 +13,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 lazy from redis import Redis
 
+COOKIE = "the cookie of the nodes on PostgreSQL"
 REQUIRED = ("initdb", "postgres", "pgbouncer", "redis-server", "etcd", "openssl", "chromium")
 POSTGRES_USER = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root
 
@@ -69,13 +70,26 @@ def run_postgres_program(name, *arguments):
 
 
 @contextmanager
+def cookie():
+    """Puts the cookie that nodes on PostgreSQL need into the environment, unless that has one."""
+    if "QUORATE_COOKIE" in os.environ:
+        yield
+        return
+    os.environ["QUORATE_COOKIE"] = COOKIE
+    try:
+        yield
+    finally:
+        os.environ.pop("QUORATE_COOKIE", None)
+
+
+@contextmanager
 def postgres(sockets, data=None, *options):
     """Runs a server with its socket in the folder `sockets`, and yields its address. Without `data`, it is a new one."""
     if data is None:
         data = sockets / "data"
         run_postgres_program("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", data)
     command = [program("postgres"), "-D", data, "-k", sockets, "-h", "", "-c", "fsync=off", *options]
-    with serving(command, "ready to accept", POSTGRES_USER, signal.SIGQUIT):
+    with serving(command, "ready to accept", POSTGRES_USER, signal.SIGQUIT), cookie():
         yield f"postgresql://test@/postgres?host={sockets}"
 
 

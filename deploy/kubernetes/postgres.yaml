@@ -54,7 +54,6 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: QUORATE_STORE
               valueFrom: {secretKeyRef: {name: quorate, key: store}}
-            # Otherwise the probes would read the cookie in the database, and its outage would restart all pods.
             - name: QUORATE_COOKIE
               valueFrom: {secretKeyRef: {name: quorate, key: cookie}}
             - {name: QUORATE_NODE, value: "[$(IP)]:9101"}

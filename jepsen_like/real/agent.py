@@ -227,7 +227,7 @@ class Agent:
             self._program = await asyncio.create_subprocess_exec(*die_with_parent(), *setup.program)
             await until_ready(setup.probe, self._program)
         if self._workload.needs_node:
-            cookie = None  # a database has it
+            cookie = None  # with a database, the node finds it by itself
             if setup.store not in DATABASES:
                 cookie = resolve_cookie(cookie_file=None, env=os.environ, entropy=RealEntropy())
             node = self._context.open_node = Node(

@@ -42,7 +42,7 @@ from .machine import Machine, Surroundings
 from .networks import find_network
 from .networks.backend import PORTS, Backend, Shape
 from .spec import RealSpec
-from .stores import DATABASES, host_of
+from .stores import host_of
 
 T = TypeVar("T")
 
@@ -216,7 +216,7 @@ class RealCluster:
     def _settings(self) -> dict[str, str | None]:
         """A new cookie, and none of the user's settings, which may lead to a real cluster or its store."""
         own = ("CLUSTER", "NODE", "SECOND_COOKIE", "STATES", "STORE", "TLS_CA", "TLS_CERT", "TLS_KEY")
-        cookie = None if self.store.engine in DATABASES else self.cookie
+        cookie = None if self.store.engine == "sqlite" else self.cookie
         return {f"QUORATE_{name}": None for name in own} | {"QUORATE_COOKIE": cookie}
 
     def _setup(self, name: str) -> Setup:

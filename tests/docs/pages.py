@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from tests import servers
+
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
@@ -38,6 +40,8 @@ def shell(command: str, folder: Path) -> Iterator["subprocess.Popen[str]"]:
     """Run a command in a terminal of its own, with this Python. Whatever it has started is killed at the end."""
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+    if os.environ.get("QUORATE_COOKIE") == servers.COOKIE:  # the test runs a PostgreSQL
+        inherited["QUORATE_COOKIE"] = servers.COOKIE
     with subprocess.Popen(
         ["bash", "-c", command],
         cwd=folder,

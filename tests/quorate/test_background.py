@@ -34,7 +34,7 @@ def store(tmp_path: Path) -> str:
 @pytest.fixture
 def away() -> Iterator[str]:
     """A database whose port refuses connections."""
-    with socket.socket() as held:
+    with socket.socket() as held, servers.cookie():
         held.bind(("127.0.0.1", 0))
         yield f"postgresql://app@127.0.0.1:{held.getsockname()[1]}/app"
 
@@ -140,7 +140,7 @@ def test_a_site_joins_when_its_database_is_back() -> None:
                 await asyncio.to_thread(database.enter_context, servers.postgres(folder, folder / "data"))
                 assert await visits.within(60).call(Visits.add) == 1
 
-    with servers.folder() as folder:
+    with servers.folder() as folder, servers.cookie():
         with servers.postgres(folder) as url:
             pass
         asyncio.run(serve())

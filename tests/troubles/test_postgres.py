@@ -13,11 +13,12 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 import asyncpg
 import pytest
 
-from quorate import ConfigError, Fence, Node
+from quorate import ConfigError, CookieError, CookieMismatch, Fence, Node
 from quorate.consensus.engines.sql.port import DatabaseProblem, Identity
 from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_lines import Lines
 from quorate.consensus.engines.sql.postgres_url import read_url
+from quorate.core.admin.client import AdminClient
 from quorate.registry import state_store
 from tests import servers
 from tests.consensus.engines.sql.test_postgres import FORMAT_1
@@ -618,25 +619,16 @@ def test_a_password_that_cannot_be_used_is_refused(store, password):
     assert "secret" not in str(raised.value)
 
 
-def test_a_node_warns_if_another_role_can_read_the_cookie_in_use(place, caplog, monkeypatch):
-    monkeypatch.delenv("QUORATE_COOKIE", raising=False)
-
-    async def warns(**options):
-        caplog.clear()
-        async with place.node("log", place.url(), **options):
-            return [
-                text.partition("can read it: ")[2].partition(".")[0]
-                for text in caplog.messages
-                if "can read it" in text
-            ]
-
+def test_a_reader_of_the_database_cannot_join(place, monkeypatch):
     async def main():
-        assert await warns() == []
-        await place.admin.execute(
-            f"CREATE ROLE analyst LOGIN; CREATE ROLE anon; GRANT USAGE ON SCHEMA {place.schema} TO PUBLIC;"
-            "GRANT SELECT ON quorate_head TO analyst; GRANT ALL ON quorate_head TO anon, guarded"
-        )
-        assert await warns() == ["analyst, anon"]
-        assert await warns(cookie="a cookie of the nodes' own") == []
+        async with place.node("log", place.url()) as node:
+            stored = await place.admin.fetchval("SELECT convert_from(cookie, 'UTF8') FROM quorate_head")
+            with pytest.raises(CookieMismatch):
+                await AdminClient(node.runtime, node.name, stored).connect()
+        monkeypatch.delenv("QUORATE_COOKIE")
+        with pytest.raises(CookieError, match="export QUORATE_COOKIE="):
+            Node(store=place.url())
+        async with Node(store=place.url(), topology="none") as alone:
+            await alone.ready()
 
     place.run(main)

@@ -29,7 +29,7 @@ from .port import FORMAT, DatabaseProblem, Identity, Password, Row, SnapshotId, 
 from .postgres_connector import INCOMPLETE
 from .postgres_line import Connection, Line
 from .postgres_lines import Lines, patiently
-from .postgres_schema import OUTDATED, READERS, WITNESS, creation, find, find_log, identify, quoted, upgrade
+from .postgres_schema import OUTDATED, WITNESS, creation, find, find_log, identify, quoted, upgrade
 from .postgres_url import read_url
 from .state_tables import COLUMN, StateTables
 
@@ -57,7 +57,6 @@ class PostgresLog:
     def __init__(self, url: str, password: Password | None = None) -> None:
         self.lines = Lines(read_url(url), password)  # the node's states may use them too
         self.state_tables = StateTables()
-        self.cookie_exposure = ""
         self.given_url = self._url = url
         self._url_due = inf
         self._connector = self.lines.connector
@@ -98,11 +97,6 @@ class PostgresLog:
         if proposed is not None and await self._main.fetch(OUTDATED, schema):
             with suppress(DatabaseProblem):  # the earlier routines work too
                 await self._main.run(lambda connection: connection.execute(upgrade(schema)), writes=True)
-        if readers := ", ".join(name for (name,) in await self._main.fetch(READERS, schema)):
-            self.cookie_exposure = (
-                f"these roles can read it: {readers}. Run REVOKE ALL ON {quoted(schema)}.quorate_head FROM each, and from the "
-                "roles that it is a member of"
-            )
         found = Identity(head["cluster"], head["cookie"].decode())
         self.state_tables.opened(self.where, has_column=COLUMN in head, is_founder=found == proposed)
         return found

@@ -206,17 +206,6 @@ SELECT FROM pg_proc JOIN pg_namespace s ON s.oid = pronamespace WHERE nspname = 
 AND coalesce(substring(prosrc FROM '-- revision ([0-9]+)')::integer, 1) < {REVISION}
 AND pg_has_role(proowner, 'USAGE') AND has_schema_privilege(s.oid, 'CREATE')
 """
-# The roles that can read the cookie, and are neither administrators nor nodes. A node's role has a login, and may write the store.
-READERS = """
-SELECT quote_ident(rolname) FROM pg_roles r, pg_class c JOIN pg_namespace s ON s.oid = relnamespace
-WHERE nspname = $1 AND relname = 'quorate_head' AND rolname !~ '^pg_'
-AND has_schema_privilege(r.oid, s.oid, 'USAGE') AND has_column_privilege(r.oid, c.oid, 'cookie', 'SELECT')
-AND NOT pg_has_role(r.oid, relowner, 'MEMBER')
-AND NOT (has_table_privilege(r.oid, c.oid, 'UPDATE') AND (
-    rolcanlogin OR EXISTS (SELECT FROM pg_roles node WHERE rolcanlogin AND NOT rolsuper
-        AND NOT pg_has_role(node.oid, relowner, 'MEMBER') AND pg_has_role(node.oid, r.oid, 'USAGE'))
-)) ORDER BY 1 LIMIT 10
-"""
 # Who shows that a missing store is about to come back: a restore, or a node that has just called a routine `$1`.
 # A role sees only its own statements, and a pooler's connection only shows that of its last client.
 WITNESS = """

@@ -131,7 +131,7 @@ async def scene(*options: str, store: str = "raft") -> AsyncIterator[Scene]:
             *(sys.executable, "-W", "error", "-m", "quorate", "ui", *where, "--port", "0", *options),
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env=os.environ | ({"QUORATE_COOKIE": cluster.cookie} if store == "raft" else {}),
+            env=os.environ | {"QUORATE_COOKIE": cluster.cookie},
         )
         try:
             link = await next_link(command)
