@@ -35,7 +35,7 @@ async def test_a_checkpoint_that_fails_counts_once(stage, kind, fate):
     next_write(stage.sim.node(FIRST).store, b"s", fate, only=lambda put: b"doubt" in put.value)
     assert await stage.ask("save", "doubt") == {key: quorate.RemoteError}
     await stage.sim.run_for(3)
-    assert await words(stage) == {key: ["a"] if fate == "fails" else ["a", "doubt"]}
+    assert await words(stage) == {key: ["a", "doubt"]}
 
 
 class Polls(Merges):

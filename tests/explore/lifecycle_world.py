@@ -145,7 +145,7 @@ class Process:
     memory: str = "whole"
     copier: Copy | None = None
 
-    pid, dependents, terminated = None, NoTasks(), False
+    pid, dependents, terminated, verify = None, NoTasks(), False, None
     ended_by_message = used = True
     copy_every_s, state_version = None, 0
     _quorate_cell = property(lambda self: SimpleNamespace(control=self))

@@ -494,16 +494,16 @@ def test_a_singleton_has_its_own_view_and_a_deleted_entity_no_row(server, monkey
     run(main())
 
 
-async def store_old_shows(server, schema):
+async def store_old_shows(server, schema, seat):
     async with cluster(server, schema, Untyped) as (node, _):
         for key, weight in {"a": 1, "b": 1.5}.items():
-            state = {"seats": {"A1": {"euros": 5}}, "best": [{"euros": 5}], "weight": weight}
+            state = {"seats": {"A1": seat}, "best": [seat], "weight": weight}
             await node.entity(Untyped, key).within(60).call(Untyped.put, state)
 
 
 def test_another_version_gets_no_default_at_any_depth(server):
     async def main():
-        await store_old_shows(server, "v")
+        await store_old_shows(server, "v", {"euros": 5})
         async with cluster(server, "v", Upgraded) as (node, database):
             await node.entity(Upgraded, "a").within(60).call(Upgraded.look)
             await database.execute(views("v", "Upgraded"))
@@ -516,7 +516,7 @@ def test_another_version_gets_no_default_at_any_depth(server):
 
 def test_a_union_of_numbers_has_a_sum_and_a_notice_names_what_a_factory_would_supply(server):
     async def main():
-        await store_old_shows(server, "f")
+        await store_old_shows(server, "f", {"cents": 5})
         async with cluster(server, "f", Show) as (node, database):
             notices = []
             database.add_log_listener(lambda _, notice: notices.append(notice.message.split()[0]))

@@ -45,7 +45,7 @@ def test_each_module_can_be_imported_and_a_cluster_works_under_faults():
         ("move", "checked_names finish_move move_directory"),
         ("node_config", "NodeConfig STORE_VARIABLE"),
         ("node_name", "own_name"),
-        ("node_options", "NodeOptions MAKES_NODE checked_options require_seconds warn_if_alone"),
+        ("node_options", "NodeOptions MAKES_NODE checked_options require_seconds"),
         ("rejoining", "SecondCluster heal"),
         ("runner_node", "runner_node HOST_VARIABLE"),
     ],

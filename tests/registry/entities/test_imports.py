@@ -302,7 +302,7 @@ def test_a_refused_line_changes_nothing():
         for line, why in [
             (stale, "has changed since"),
             (await edited(orders, 1, cnets=1), "no field 'cnets'"),
-            (await edited(orders, 1, items=[{"prise": 1}]), "Item has no field 'prise'"),
+            (await edited(orders, 1, items=[{"prise": 1}]), "'prise'., which Item lacks"),
             (await edited(orders, 1, rows={"1": {"size": 3}}), r"state.rows\[1\].size"),
             (await edited(orders, 1, rows={"x": {}}), "valid integer"),
             (await edited(orders, 1, cents="many"), "state.cents"),
