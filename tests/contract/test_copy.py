@@ -662,6 +662,21 @@ class Tasks(Saves):
         self.add("given")
         await self.only_fail(12)
 
+    async def save_ahead_and_fail(self):
+        await self.checkpoint(self.hand_over() | {"given": 1})
+        self.add("given")
+        await self.only_fail(0)
+
+    async def save_each_ahead_and_fail(self):
+        self.add()
+        for _ in range(30):
+            await self.checkpoint(self.hand_over() | {"given": self.counts["given"] + 1})
+            self.add("given")
+            self.notes.append(self.counts["given"])
+            if self.task.done():
+                break
+        raise ValueError
+
     async def save_shielded(self):
         await asyncio.shield(self.checkpoint({"n": 1}))
         self.add()
@@ -793,6 +808,27 @@ async def test_a_checkpoint_of_the_present_state_holds_back_no_copy(stage):
     for replies in added:
         assert await replies == stage.all_are(None)
     assert await stage.ask("read") == stage.all_are({"n": 3})
+
+
+@on_stage(Tasks)
+async def test_a_given_state_stays_if_the_caller_is_on_the_owners_node(stage):
+    async def call(one):
+        ref = await stage.ref(one, FIRST)
+        await ref.call(one.cls.add)
+        with pytest.raises(quorate.RemoteError):
+            await ref.call(one.cls.save_ahead_and_fail)
+
+    await stage.each(lambda one: stage.sim.start(FIRST, call(one)))
+    assert await stage.ask("read") == stage.all_are({"n": 1, "given": 1})
+
+
+@on_stage(Tasks)
+async def test_a_checkpoint_that_waits_beside_given_states_in_a_row_undoes_none(stage):
+    await stage.tell("later", "save_present", 1)
+    with stage.slow_writes(0.45):
+        await stage.ask("save_each_ahead_and_fail")
+    saved = {one.key: {"n": 1, "given": notes(stage, one.key)[-1]} for one in stage.subjects}
+    assert await stage.ask("read") == saved
 
 
 @on_stage(Tasks)
@@ -970,16 +1006,20 @@ async def test_a_task_that_reconcile_has_started_does_not_end_the_merge(stage):
     assert await stage.ask("read") == stage.all_are(MERGED)
 
 
+@pytest.mark.parametrize("fails", [True, False], ids=["fails", "is slow"])
 @on_stage(Merges)
-async def test_a_task_cannot_save_half_of_a_merge(stage):
+async def test_a_task_cannot_save_half_of_a_merge(stage, fails):
     async def save_often(server):
         while True:
             await asyncio.sleep(0.5)
             await server.checkpoint(server.hand_over())
 
-    async def fail_slowly(_):
-        await asyncio.sleep(3)
-        raise OSError
+    async def fail_slowly(server):
+        if fails:
+            await asyncio.sleep(3)
+            raise OSError
+        await asyncio.sleep(12)
+        server.notes.append("ended")
 
     for one in stage.subjects:
         one.cls.handle_info = lambda self, _: setattr(self, "task", asyncio.create_task(save_often(self)))
@@ -989,6 +1029,7 @@ async def test_a_task_cannot_save_half_of_a_merge(stage):
     await stage.sim.run_for(1)
     await heal(stage)
     assert await stage.ask("read") == stage.all_are(MERGED)
+    assert fails or all(notes(stage, one.key) == ["ended"] for one in stage.subjects)
 
 
 @pytest.mark.parametrize("kind", range(3))

@@ -423,7 +423,7 @@ class Life(World):
             assert not home.handed, "a message can begin after hand_over"
             assert "_retire" not in home.tasks, "a message can begin while its state is being deleted"
         try:
-            finish(home.one.checkpoint(FENCE, "state", None)())
+            finish(home.one._write_checkpoint(FENCE, b"state"))
         except ClaimLost:
             if home.void and home.lease_valid and not process.exited:
                 state.reach(NO_SAVE)

@@ -77,6 +77,7 @@ class Original(Protocol):
 
 
 type _Write = Callable[[bytes], Awaitable[None]]  # one attempt to save a given state
+type _Copied = asyncio.Future[bool] | None  # the wait for a copy, unless that is taken already
 
 
 class _Waiting(NamedTuple):
@@ -444,13 +445,11 @@ class Copy:
 
     def checkpoint(self, merged: int | None) -> Rest:
         """Begin a `save` that raises `TooLarge` instead. In `reconcile`, which has `merged` a parked state, it ends the merge."""
-        copied = self._copy_soon()
+        return partial(self._save_all, self._copy_soon(), merged)
 
-        async def rest() -> None:
-            if not await self._save(copied, merged):
-                raise self._too_large(self.data)
-
-        return rest
+    async def _save_all(self, copied: _Copied, merged: int | None) -> None:
+        if not await self._save(copied, merged):
+            raise self._too_large(self.data)
 
     def checkpoint_of(self, data: bytes, write: _Write, merged: int | None) -> Rest:
         """Begin to save a state that the user has given. Its rest raises what `write` raises, and `ClaimLost`.
@@ -460,29 +459,34 @@ class Copy:
         is_memory = len(data) <= CHECKPOINT_BYTES and data == self._peek()
         if not (self.is_merging or is_memory):
             return self._give(data, write)
-        copied, meets_merge = self._copy_soon(), self.is_merging
+        copied = self._copy_soon()
+        if copied is None and not self.is_merging:
+            return partial(self._write_copy, write)
+        if is_memory:
+            return partial(self._save_impatiently, copied, write, merged)
+        return partial(self._give_in_merge, copied, data, write, merged)
 
-        async def rest() -> None:
-            is_assigned = not is_memory and data == self._peek()  # between the call and now
-            is_present = is_memory or is_assigned
-            is_copied = await self._wait_for_copy(
-                self._copy_soon() if is_assigned else copied, merged, takes=is_present
-            )
-            if merged is not None and self._ends_merge():
-                await self.save_merged(self._read() if is_present else data, merged)
-            elif copied is None and not meets_merge:
-                await self._write_copy(write)
-            elif is_copied and is_present:
-                await self._wait_for_save()
-            elif (meets_merge or self.is_merging) and not (
-                self.is_merging and self._may_copy(is_whole=False)
-            ):
-                raise ClaimLost(self._one.term, self._one.fence)  # it would undo the merge
-            else:  # the message that is halfway may be waiting for this checkpoint
-                await self._after_checkpoints()
-                await self._give((is_present and self._peek()) or data, write)()
+    async def _save_impatiently(self, copied: _Copied, write: _Write, merged: int | None) -> None:
+        """A message that stays halfway may be waiting for this checkpoint, so its half is saved in the end."""
+        while not await self._wait_for_copy(copied, merged, takes=True):
+            if not (self._checkpoints or self.is_merging) and (data := self._peek()) is not None:
+                await self._give(data, write)()
+                return
+            self._advise_on_wait()
+        await self._save_all(copied, merged)
 
-        return rest
+    async def _give_in_merge(self, copied: _Copied, data: bytes, write: _Write, merged: int | None) -> None:
+        """A state that lacks the merge would undo it, so it passes only while that has changed nothing."""
+        if data == self._peek():  # it was assigned between the call and now
+            await self._save_all(self._copy_soon(), merged)
+            return
+        await self._wait_for_copy(copied, merged, takes=False)
+        if merged is not None and self._ends_merge():
+            await self.save_merged(data, merged)
+        elif self.is_merging and self._may_copy(is_whole=False):
+            await self._give(data, write)()
+        else:
+            raise ClaimLost(self._one.term, self._one.fence)
 
     async def _write_copy(self, write: _Write) -> None:
         """Make one attempt, so that the caller learns of an outage. The copy stays, and may be saved later."""
@@ -505,7 +509,7 @@ class Copy:
             for _ in range(CALLER_TURNS):
                 await asyncio.sleep(0)
 
-    def _copy_soon(self) -> "asyncio.Future[bool] | None":
+    def _copy_soon(self) -> _Copied:
         """Take a copy now if that is possible. Otherwise return the wait for the next one. Raises as `save` does."""
         self._require_unspoilt()
         if self.is_over:
@@ -522,7 +526,7 @@ class Copy:
         self._is_current, self._is_wanted = False, True
         return self._as_answer(needs_save=False)
 
-    async def _save(self, copied: "asyncio.Future[bool] | None", merged: int | None) -> bool:
+    async def _save(self, copied: _Copied, merged: int | None) -> bool:
         while not await self._wait_for_copy(copied, merged, takes=True):
             self._advise_on_wait()
         if merged is not None and self._ends_merge():
@@ -532,9 +536,7 @@ class Copy:
             await self._wait_for_save()
         return self.is_over or len(self.data) <= CHECKPOINT_BYTES
 
-    async def _wait_for_copy(
-        self, copied: "asyncio.Future[bool] | None", merged: int | None, *, takes: bool
-    ) -> bool:
+    async def _wait_for_copy(self, copied: _Copied, merged: int | None, *, takes: bool) -> bool:
         """Returns False after `PATIENCE_S`. Raises as `save` does.
 
         A message that awaits the running code cannot end first, so the checkpoint is then its own: it `takes` the copy, or ends the merge.
@@ -580,8 +582,9 @@ class Copy:
     def _give(self, data: bytes, write: _Write) -> Rest:
         """Write a given state after the earlier ones. From now until then, no copy is taken."""
         cell = self._control.cell
-        is_whole, message = cell.has_whole_state(), cell.last_message()
-        is_own = is_whole and message is not None and not self.is_merging
+        is_whole = cell.has_whole_state()
+        is_own = is_whole and cell.awaits_running_code() and not self.is_merging
+        message = (cell.current_request() or cell.last_message()) if is_own else None
         if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
