@@ -62,7 +62,7 @@ CHANGES = {
     "renamed": {"path": "shop.Place", "n": int, "status": str, "note": (str, "")},
     "moved": {"path": "hall.Seat", "n": int, "status": str, "note": (str, "")},
     "enum": {"n": int, "status": Status},
-    "all": {"path": "hall.Place", "number": RENAMED, "status": Status, "note": (str, "")},
+    "all": {"number": RENAMED, "status": Status, "note": (str, "")},
 }
 
 
@@ -75,9 +75,9 @@ async def start(sim, node, *exports):
 
 
 @asynccontextmanager
-async def cluster():
+async def cluster(*exports):
     async with Simulation(seed=1, nodes=("caller", "owner"), members=1, start=False) as sim:
-        await start(sim, "caller")
+        await start(sim, "caller", *exports)
         yield sim
 
 
@@ -97,16 +97,22 @@ def test_stored_messages_and_callers_of_another_version_keep_their_values(change
     before, after = (new, old) if back else (old, new)
     after.is_open = True
 
+    def under_its_first_name(kind):
+        exports = quorate.Exports()
+        if "path" in CHANGES[change]:
+            exports.export(type(kind.seat), "shop.Seat")
+        return exports
+
     async def main():
-        async with cluster() as sim:
-            await start(sim, "owner", old)
+        async with cluster(under_its_first_name(before)) as sim:
+            await start(sim, "owner", under_its_first_name(old), old)
             if back:
                 await sim.stop("owner")
-                await start(sim, "owner", new)
+                await start(sim, "owner", under_its_first_name(new), new)
             await call(sim, "owner", before, "later")
             await call(sim, "owner", before, "put", before.seat, "once", key="k")
             await sim.stop("owner")
-            await start(sim, "owner", after)
+            await start(sim, "owner", under_its_first_name(after), after)
             assert await call(sim, "owner", after, "put", after.seat, "once", key="k") == after.seat
             assert await call(sim, "caller", before, "put", before.seat, "call") == before.seat
             await sim.run_for(65)

@@ -137,6 +137,7 @@ class FormerItem:
     count: int
     plan: enum.Enum("Plan", "FREE PRO", module="former")
     note: str = "unknown to the model"
+    price: Decimal = Decimal("1.50")  # or `note` might be its former name
 
 
 class UntypedCart(quorate.Durable, name="cart"):
@@ -145,6 +146,7 @@ class UntypedCart(quorate.Durable, name="cart"):
     def fill(self):
         item = FormerItem(1, FormerItem.__annotations__["plan"].FREE)
         self.state["items"], self.state["history"], self.state["visits"] = {"tea": item}, {0: item}, 7
+        self.state["friend"] = None  # or `visits` might be its former name
 
     def put(self, name, item):
         assert isinstance(self.state["items"], quorate.Table)
