@@ -30,9 +30,9 @@ class Cluster:
         self.names = {letter: f"{letter}@127.0.0.1:{port}" for letter, port in zip("abc", ports, strict=True)}
         self.nodes = {}
 
-    def start(self, letter, *more):
+    def start(self, letter, *more, voters=3):
         options = ["--name", self.names[letter], "--data-dir", letter, "--export", "ledger:Ledger"]
-        options += ["--voters", "3", "--cluster", self.names["a"], *more]
+        options += ["--voters", str(voters), "--cluster", self.names["a"], *more]
         self.nodes[letter] = self._stack.enter_context(serving(*options, cwd=self.folder))
         return self.nodes[letter]
 
@@ -75,7 +75,7 @@ def test_a_founder_that_has_founded_again_joins_without_a_restart_of_its_process
     cluster.nodes["a"].end(signal.SIGKILL)
     shutil.rmtree(cluster.folder / "a")
     cluster.signal("bc", signal.SIGSTOP)
-    node = cluster.start("a", "--states", "voters", "--voters", "1")
+    node = cluster.start("a", "--states", "voters", voters=1)
     node.until("session_opened")
     assert cluster.singletons("a") == []
     until((cluster.folder / "a" / "states.db").exists, lambda: "the node has not opened its states")

@@ -50,7 +50,7 @@ def stack(folder):
 
 @asynccontextmanager
 async def running(states, name="a@127.0.0.1", **settings):
-    if not settings.keys() & {"store", "data_dir", "cluster"}:
+    if not any(map(settings.get, ("store", "data_dir", "cluster"))):
         settings["store"] = "memory"
     async with Node(name, cookie=COOKIE, states=states, exports=[Ledger], tune_gc=False, **settings) as node:
         await node.ready(timeout_s=60)
