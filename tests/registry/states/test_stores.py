@@ -180,6 +180,7 @@ def test_a_real_node_finds_its_state_after_a_restart(kind: str, tmp_path: Path) 
                 name,
                 cookie="a cookie for tests",
                 data_dir=data_dir,
+                store=None if data_dir else "memory",
                 states=address,
                 exports=[Jobs],
                 preset="lan" if data_dir else "wan",  # long leases, unless the start must wait for them
