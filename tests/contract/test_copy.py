@@ -667,6 +667,14 @@ class Tasks(Saves):
         self.add("given")
         await self.only_fail(0)
 
+    def begin_to_save_ahead_and_fail(self):
+        async def finish(saving):
+            await saving
+            self.add("given")
+            await self.only_fail(0)
+
+        return finish(self.checkpoint(self.hand_over() | {"given": 1}))
+
     async def save_each_ahead_and_fail(self):
         self.add()
         for _ in range(30):
@@ -820,6 +828,12 @@ async def test_a_given_state_stays_if_the_caller_is_on_the_owners_node(stage):
 
     await stage.each(lambda one: stage.sim.start(FIRST, call(one)))
     assert await stage.ask("read") == stage.all_are({"n": 1, "given": 1})
+
+
+@on_stage(Tasks)
+async def test_a_given_state_stays_if_a_plain_method_returns_what_awaits_it(stage):
+    await stage.ask("begin_to_save_ahead_and_fail")
+    assert await stage.ask("read") == stage.all_are({"given": 1})
 
 
 @on_stage(Tasks)

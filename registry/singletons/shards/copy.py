@@ -589,6 +589,8 @@ class Copy:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
             self._follow(data if self.has_work else None)
+        elif not self._may_copy(is_whole=is_whole):
+            self._before_step = None  # the caller may be a `def` message, which is then not harmless either
         task = self._lease.site.task(self._write_given(data, write))
         self._checkpoints += (task,)
 

@@ -54,7 +54,7 @@ APP = """
 
     async def main(who, what, store):
         os.environ["WHO"] = who
-        place = {"name": f"a@127.0.0.1:{store}", "data_dir": "data", "watchdog": True} if store.isdigit() else {"store": "sqlite://" + os.path.abspath(store)}
+        place = {"name": f"a@127.0.0.1:{store}", "data_dir": "data", "watchdog": True} if store.isdigit() else {"store": store.replace("sqlite://", f"sqlite://{os.getcwd()}/")}
         exports = [report, other] if what == "job" else [Cart, poll]
         async with quorate.Node(cookie="c" * 32, exports=exports, **place) as node:
             await node.ready()
@@ -71,7 +71,7 @@ APP = """
     if __name__ == "__main__":
         quorate.run(main(*sys.argv[1:]))
 """
-SQLITE = "quorate.db"
+SQLITE = "sqlite://quorate.db"
 BEATS = 45  # of 0.1 s: longer than a session, and than the timeouts above
 
 
