@@ -167,7 +167,9 @@ def test_an_upgrade_is_final_if_the_coordination_store_may_lack_the_room(model):
     async def main():
         async with order(False, None, "x" * 100_000) as (sim, ref, _):
             await ref.call(Order.put, **{neighbour: "x" * 1_000_000})
-            await deploy(sim, exports=[release(model, 1, lambda _, old: old.state.update(price=1))])
+            await deploy(
+                sim, exports=[release(model, 1, lambda _, old: old.state.update(price=1, drawn=0, paid=0))]
+            )
             assert await ref.call(Order.read) == [1, 0, 0]
 
     simulate(main)
