@@ -667,11 +667,12 @@ class Tasks(Saves):
         self.add("given")
         await self.only_fail(0)
 
-    def begin_to_save_ahead_and_fail(self):
+    def begin_to_save_ahead_and_fail(self, after_s=0):
         async def finish(saving):
             await saving
             self.add("given")
-            await self.only_fail(0)
+            self.counts["n"] -= 1
+            await self.only_fail(after_s)
 
         return finish(self.checkpoint(self.hand_over() | {"given": 1}))
 
@@ -834,6 +835,16 @@ async def test_a_given_state_stays_if_the_caller_is_on_the_owners_node(stage):
 async def test_a_given_state_stays_if_a_plain_method_returns_what_awaits_it(stage):
     await stage.ask("begin_to_save_ahead_and_fail")
     assert await stage.ask("read") == stage.all_are({"given": 1})
+
+
+@on_stage(Tasks)
+async def test_a_reentrant_call_that_cancels_out_a_change_after_a_given_state_is_not_acknowledged(stage):
+    await stage.tell("add")
+    added = begin(stage, "add_in", 1)
+    await stage.sim.run_for(0.2)
+    await stage.ask("begin_to_save_ahead_and_fail", 2)
+    assert not any(isinstance(reply, int) for reply in (await added).values())
+    assert await stage.ask("read") == stage.all_are({"n": 1, "given": 1})
 
 
 @on_stage(Tasks)

@@ -129,6 +129,9 @@ class Run:
     def awaits_running_code(self) -> bool:
         return False
 
+    def runs_plain_handler(self) -> bool:
+        return False
+
     def last_message(self) -> str | None:
         return self.message or None
 

@@ -583,14 +583,13 @@ class Copy:
         """Write a given state after the earlier ones. From now until then, no copy is taken."""
         cell = self._control.cell
         is_whole = cell.has_whole_state()
-        is_own = is_whole and cell.awaits_running_code() and not self.is_merging
+        is_message = cell.runs_plain_handler() or (is_whole and cell.awaits_running_code())
+        is_own = is_message and not self.is_merging
         message = (cell.current_request() or cell.last_message()) if is_own else None
         if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
             self._follow(data if self.has_work else None)
-        elif not self._may_copy(is_whole=is_whole):
-            self._before_step = None  # the caller may be a `def` message, which is then not harmless either
         task = self._lease.site.task(self._write_given(data, write))
         self._checkpoints += (task,)
 

@@ -30,7 +30,7 @@ APP = """
         quorate.start(exports=[sync], store=pathlib.Path.cwd() / "quorate.db", preset="wan")
         wait()
 """
-ONCE = "-m", "quorate", "once", "sync", *STORE, "--preset", "wan", "--cron", "0 0 29 2 *", "--timeout-s", "5"
+ONCE = "-m", "quorate", "once", "sync", "--preset", "wan", "--cron", "0 0 29 2 *", "--timeout-s", "5"
 
 
 @pytest.mark.long
@@ -46,6 +46,7 @@ def test_a_child_that_hangs_is_ended_and_the_commands_show_and_steer_its_job(
         return "".join(capsys.readouterr())
 
     monkeypatch.chdir(programs.folder)
+    monkeypatch.setenv("QUORATE_STORE", f"sqlite://{programs.folder}/quorate.db")
     programs.write(work=WORK, app=APP)
     node = programs.start(*line)
     until(lambda: "scheduled" in jobs() or None, node.output)
