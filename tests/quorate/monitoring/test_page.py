@@ -74,7 +74,9 @@ def test_the_web_applications_answer_both_checks(module: str, page: Page, tmp_pa
     (tmp_path / f"{module}.py").write_text(page.block(f"in `{module}.py`"))
     (tmp_path / "settings.py").write_text("SECRET_KEY = 'for a test'")
     with page.running(
-        "-m", "uvicorn", f"{module}:app", f"--port={page.port}", DJANGO_SETTINGS_MODULE="settings"
+        *("-m", "uvicorn", f"{module}:app", f"--port={page.port}"),
+        DJANGO_SETTINGS_MODULE="settings",
+        QUORATE_STORE=f"sqlite://{tmp_path}/quorate.db",
     ):
         page.wait_for("/livez", "^live$")
         page.wait_for("/readyz", "^ready$")
@@ -108,7 +110,7 @@ def test_the_commands_serve_metrics_and_check_the_health(
 def test_the_command_serves_metrics_per_singleton_on_request(page: Page, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text("import quorate\nclass Ledger(quorate.Singleton[int]): pass")
     command = shlex.split(page.block("## Metrics\n"))[1:]
-    with page.running("-m", *command, "--metrics-per-singleton", "--export=shop:Ledger"):
+    with page.running("-m", *command, "--metrics-per-singleton", "--export=shop:Ledger", "--store=memory"):
         page.wait_for("/metrics", "^quorate_ready.* 1.0$")
         while cli.main(["ensure", "ledger", "shop.Ledger", "--node", command[3]]):
             pass
