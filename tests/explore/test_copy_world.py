@@ -40,7 +40,10 @@ EDITS = {
         (SELDOM, "waits for nothing"),
     ),
     "a write that counts for a later copy": (
-        ("self._is_dirty = data is not self.data", "self._is_dirty = False"),
+        (
+            "else:\n            self._is_dirty = data is not self.data",
+            "else:\n            self._is_dirty = False",
+        ),
         (SAVES, "precedes its save"),
     ),
 }
