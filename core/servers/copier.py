@@ -17,8 +17,11 @@ class Copier(Follower, Protocol):
     has_work: bool
     """Whether other code than a message may have changed the state since the last copy."""
 
+    is_held: bool
+    """Whether earlier messages may have changes that it could not copy yet."""
+
     def before_message(self) -> None:
-        """A message is about to begin, and the copier `has_work`."""
+        """A message is about to begin, and the copier `has_work` or `is_held`."""
 
     def before_exit(self) -> None:
         """The next `renew` is the last, because its message ends the server."""

@@ -777,6 +777,17 @@ async def test_a_given_state_that_nobody_awaits_undoes_no_later_change(stage):
     assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
 
 
+@on_stage(Tasks)
+async def test_a_reply_behind_a_given_state_waits_for_no_harmless_message(stage):
+    await stage.tell("read")
+    with stage.slow_writes(0.3):
+        saved = begin(stage, "save_and_assign")
+        await stage.sim.run_for(0.1)
+        failed = begin(stage, "only_fail", 20)
+        assert await saved == stage.all_are(1)
+    await failed
+
+
 @pytest.mark.parametrize("how", ["plain", "given"])
 @on_stage(Tasks)
 async def test_checkpoints_count_in_the_order_of_their_calls(stage, how):

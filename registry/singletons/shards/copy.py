@@ -114,6 +114,7 @@ class Copy:
         "_writer",
         "data",
         "has_work",
+        "is_held",
         "is_merging",
         "is_over",
         "is_reconciling",
@@ -136,6 +137,7 @@ class Copy:
         self._is_halfway = False  # it is known to have changed the state
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
+        self.is_held = False  # by a given state, until its caller has gone on
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
         self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
@@ -592,6 +594,7 @@ class Copy:
             self._follow(data if self.has_work else None)
         task = self._lease.site.task(self._write_given(data, write))
         self._checkpoints += (task,)
+        self.is_held = True
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
@@ -627,6 +630,7 @@ class Copy:
         if turns:
             self._lease.site.kernel.loop.call_soon(partial(self._renew_after, turns - 1), context=Context())
         else:
+            self.is_held = bool(self._checkpoints)
             self._renew_between_messages()
 
     def _renew_between_messages(self) -> None:
