@@ -377,7 +377,7 @@ def test_a_voter_that_was_replaced_returns_when_it_knows_none_of_the_voters() ->
             "abcdef", {"a": FOUNDER} | dict.fromkeys("bc", NEWCOMER) | dict.fromkeys("def", joining)
         )
         await world.start("a", "b", "c")
-        await until_voters(world, "abc")
+        await world.until(lambda: all(members(world, name) == "abc" for name in "abc"))
         world.kill("a")
         for new, left in ("d", "bcd"), ("e", "cde"), ("f", "def"):
             await world.start(new)
