@@ -22,6 +22,12 @@ LINKED, NONE = "on-demand", "none"
 WITHOUT_LINK = [(NONE, NONE), (NONE, LINKED), (LINKED, NONE)]
 
 
+@pytest.fixture(autouse=True)
+def with_a_stored_cookie(monkeypatch):
+    """Only nodes on SQLite take their cookie from the database."""
+    monkeypatch.setattr("quorate.jepsen_like.simulation.database.SimLog.engine", "sqlite")
+
+
 class Text(Singleton[str]):
     copy_every_s = 5  # so its state may be too large for the store
 
