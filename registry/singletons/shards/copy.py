@@ -137,7 +137,7 @@ class Copy:
         self._is_halfway = False  # it is known to have changed the state
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
-        self.is_held = False  # by a given state, until its caller has gone on
+        self.is_held = False  # by the write of a given state
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
         self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
@@ -598,6 +598,7 @@ class Copy:
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
+            self.is_held = bool(self._checkpoints)
             if (task.cancelled() or task.result()) and is_own and cell.last_message() is message:
                 self._before_step, self._is_harmless = None, False  # the copy may lack its changes
             self._renew_after(CALLER_TURNS)
@@ -630,7 +631,6 @@ class Copy:
         if turns:
             self._lease.site.kernel.loop.call_soon(partial(self._renew_after, turns - 1), context=Context())
         else:
-            self.is_held = bool(self._checkpoints)
             self._renew_between_messages()
 
     def _renew_between_messages(self) -> None:
