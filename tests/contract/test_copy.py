@@ -690,6 +690,13 @@ class Tasks(Saves):
         await asyncio.shield(self.checkpoint({"n": 1}))
         self.add()
 
+    async def save_shielded_and_cast(self):
+        """A failing message begins between the write and the assignment."""
+        saving = asyncio.ensure_future(self.checkpoint({"n": 1}))
+        saving.add_done_callback(lambda _: quorate.Ref.of(self).cast(type(self).fail, "bug", 0.5))
+        await asyncio.gather(asyncio.shield(asyncio.shield(saving)))
+        self.add()
+
     async def save_half(self):
         self.add("half")
         try:
@@ -872,6 +879,13 @@ async def test_a_shielded_checkpoint_stays_until_its_state_is_assigned(stage):
     await stage.tell("later", "save_shielded", 0.1)
     await stage.sim.run_for(0.6)
     await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 1})
+
+
+@on_stage(Tasks)
+async def test_a_shielded_checkpoint_stays_if_a_message_begins_before_its_state_is_assigned(stage):
+    await stage.tell("later", "save_shielded_and_cast", 0.1)
+    await stage.sim.run_for(3)
     assert await stage.ask("read") == stage.all_are({"n": 1})
 
 

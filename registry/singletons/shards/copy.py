@@ -13,7 +13,7 @@ copies are taken as if it had not begun.
 
 Invariants:
 
-* No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, whose caller may assign that state afterwards.
+* No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, or until its caller can have assigned that state.
 * A checkpoint takes its place among the copies when it is called. Only its waiting is left to the code that awaits it.
 * One write is under way at a time, and has the latest copy. So an older state never replaces a newer one.
 * While a merged state is being saved, the copy is the saved one. So a stop then leaves nothing, and two owners never have the same merge.
@@ -108,6 +108,7 @@ class Copy:
         "_lock",
         "_one",
         "_replies_wait",
+        "_returning",
         "_tasks",
         "_uncopied",
         "_unsaved",
@@ -137,7 +138,7 @@ class Copy:
         self._is_halfway = False  # it is known to have changed the state
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
-        self.is_held = False  # by the write of a given state
+        self.is_held = False  # by a given state, from its checkpoint until the caller has gone on
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
         self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
@@ -150,6 +151,7 @@ class Copy:
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
         self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
+        self._returning: object = None  # the last of them to end, for `CALLER_TURNS`
         self._attempts = 0  # checkpoints of the present state that need the lock
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
@@ -168,14 +170,14 @@ class Copy:
     @property
     def is_busy(self) -> bool:
         """Whether an answer waits, or a write is under way."""
-        return bool(self._uncopied or self._unsaved or self._checkpoints) or self._writer is not None
+        return bool(self._uncopied or self._unsaved) or self.is_held or self._writer is not None
 
     # For the cell
 
     def before_message(self) -> None:
         if self.is_spoilt:
             return
-        if self._checkpoints or (self.is_merging and not self.is_reconciling):
+        if self.is_held or (self.is_merging and not self.is_reconciling):
             self._follow(self._peek())
         else:
             self._try_to_take()
@@ -189,7 +191,7 @@ class Copy:
         before, self._before_step = self._before_step, None
         if before is None or self.is_spoilt or self.is_over:
             return
-        if not (self.has_work or self._checkpoints or (self.is_reconciling and self._works())):
+        if not (self.has_work or self.is_held or (self.is_reconciling and self._works())):
             return
         self._is_halfway = self._peek() != before
         if not self._is_halfway and self._count_tasks() <= self._tasks:
@@ -210,7 +212,7 @@ class Copy:
         if self._every_s is not None and not is_wanted:
             self._mark_stale()
             return True
-        if (is_whole or self._is_harmless) and not self._checkpoints:
+        if (is_whole or self._is_harmless) and not self.is_held:
             if not self._try_to_take():
                 return False
             self._is_wanted = False
@@ -508,6 +510,7 @@ class Copy:
         """Wait until the given states so far are written, and their callers have gone on."""
         if self._checkpoints:
             await asyncio.wait(self._checkpoints)
+        if self.is_held:
             for _ in range(CALLER_TURNS):
                 await asyncio.sleep(0)
 
@@ -517,7 +520,7 @@ class Copy:
         if self.is_over:
             return None
         is_whole = self._control.cell.has_whole_state()
-        if self._may_copy(is_whole=is_whole) and not self._checkpoints:
+        if self._may_copy(is_whole=is_whole) and not self.is_held:
             self._take()
             return None
         if self._is_unchanged():
@@ -547,11 +550,7 @@ class Copy:
         while copied is not None and not copied.done():
             if merged is not None and self._ends_merge():
                 return True
-            if (
-                takes
-                and not (self.is_merging or self._checkpoints)
-                and self._control.cell.awaits_running_code()
-            ):
+            if takes and not (self.is_merging or self.is_held) and self._control.cell.awaits_running_code():
                 self._take()
             elif waited_s >= PATIENCE_S:
                 return False
@@ -588,6 +587,7 @@ class Copy:
         is_message = cell.runs_plain_handler() or (is_whole and cell.awaits_running_code())
         is_own = is_message and not self.is_merging
         message = (cell.current_request() or cell.last_message()) if is_own else None
+        self._release(self._returning)  # this state replaces that one
         if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
@@ -598,10 +598,12 @@ class Copy:
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
-            self.is_held = bool(self._checkpoints)
-            if (task.cancelled() or task.result()) and is_own and cell.last_message() is message:
-                self._before_step, self._is_harmless = None, False  # the copy may lack its changes
-            self._renew_after(CALLER_TURNS)
+            self._returning = task
+            if is_own and cell.last_message() is message:
+                self._release(task)  # no other message begins before its caller has gone on
+                if task.cancelled() or task.result():
+                    self._before_step, self._is_harmless = None, False  # the copy may lack its changes
+            self._release_after(task, CALLER_TURNS)
 
         async def rest() -> None:
             if error := await task:
@@ -627,10 +629,16 @@ class Copy:
             self._note_progress()
             return None
 
-    def _renew_after(self, turns: int) -> None:
+    def _release(self, checkpoint: object) -> None:
+        if self._returning is checkpoint:
+            self._returning, self.is_held = None, bool(self._checkpoints)
+
+    def _release_after(self, checkpoint: object, turns: int) -> None:
         if turns:
-            self._lease.site.kernel.loop.call_soon(partial(self._renew_after, turns - 1), context=Context())
+            again = partial(self._release_after, checkpoint, turns - 1)
+            self._lease.site.kernel.loop.call_soon(again, context=Context())
         else:
+            self._release(checkpoint)
             self._renew_between_messages()
 
     def _renew_between_messages(self) -> None:
@@ -779,8 +787,7 @@ class Copy:
 
     async def settle(self) -> None:
         """No message is in progress, and none will begin. Wait until no answer waits, and no write is under way."""
-        if self._checkpoints:
-            await asyncio.wait(self._checkpoints)
+        await self._after_checkpoints()
         if self._uncopied and not self.is_merging:
             self.renew(True)
         while self._writer is not None:
