@@ -911,6 +911,99 @@ async def test_a_reentrant_call_that_cancels_out_half_of_a_message_is_not_acknow
     assert await stage.ask("read") == stage.all_are({"n": 1})
 
 
+class Ahead(Merges):
+    """It saves a state, and then assigns it. `written` is set between the two, if a task passes the result on."""
+
+    def take_over(self, state):
+        super().take_over(state)
+        self.lock, self.written = asyncio.Lock(), asyncio.Event()
+
+    def begin_to_save(self):
+        counts = self.counts + Counter(given=1)
+        saving = asyncio.ensure_future(self.checkpoint(dict(counts)))
+        saving.add_done_callback(lambda _: self.written.set())
+
+        async def assign():
+            await asyncio.gather(asyncio.shield(asyncio.shield(saving)))
+            self.counts = counts
+
+        self.task = asyncio.create_task(assign())
+
+    async def end_before_the_assignment(self):
+        quorate.Ref.of(self).cast(type(self).fail, "bug", 0.5)
+        self.begin_to_save()
+        await self.written.wait()
+
+    def save_under_the_lock(self):
+        async def work():
+            async with self.lock:
+                await asyncio.sleep(1)
+                await self.checkpoint({"given": 1})
+                self.add("given")
+
+        self.task = asyncio.create_task(work())
+
+    async def add_under_the_lock(self):
+        quorate.Ref.of(self).cast(type(self).fail, "bug", 0.5)
+        async with self.lock:
+            return self.add()
+
+    @quorate.reentrant
+    async def save_and_leave(self):
+        await self.checkpoint({"given": 1})
+        self.add("given")
+        self.leave()
+
+
+@on_stage(Ahead)
+async def test_a_given_state_stays_if_its_message_ends_before_the_assignment(stage):
+    await stage.ask("end_before_the_assignment")
+    await stage.sim.run_for(2)
+    assert await stage.ask("read") == stage.all_are({"given": 1})
+
+
+@on_stage(Ahead)
+async def test_a_state_that_is_assigned_holds_no_reply_back(stage):
+    await stage.tell("save_under_the_lock")
+    assert await stage.ask("add_under_the_lock") == stage.all_are(1)
+    assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
+
+
+@on_stage(Ahead)
+async def test_an_exit_may_follow_a_given_state(stage):
+    assert await stage.ask("save_and_leave") == stage.all_are(1)
+    assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
+
+
+class MergesAhead(Ahead):
+    def save_in_the_merge(self):
+        async def work():
+            await self.merging.wait()
+            await asyncio.sleep(0.1)
+            self.begin_to_save()
+
+        self.merging = asyncio.Event()
+        self.starter = asyncio.create_task(work())
+
+    async def reconcile(self, parked):
+        if hasattr(self, "merging"):
+            self.merging.set()
+            await self.written.wait()
+        await super().reconcile(parked)
+        await asyncio.sleep(0.1)
+
+
+@on_stage(MergesAhead)
+async def test_a_late_assignment_undoes_no_merge(stage):
+    await stage.tell("add", "parked")
+    await cut_off(stage)
+    await stage.pin(SECOND)
+    await stage.tell("add")
+    await stage.tell("save_in_the_merge")
+    await heal(stage)
+    assert await stage.ask("read") == stage.all_are({"parked": 1, "n": 1, "given": 1})
+
+
 class Consumes(Saves):
     """It makes checkpoints in a row, and its `reconcile` waits first."""
 

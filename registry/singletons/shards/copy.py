@@ -110,6 +110,7 @@ class Copy:
         "_replies_wait",
         "_returning",
         "_tasks",
+        "_unassigned",
         "_uncopied",
         "_unsaved",
         "_writer",
@@ -151,7 +152,8 @@ class Copy:
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
         self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
-        self._returning: object = None  # the last of them to end, for `CALLER_TURNS`
+        self._returning: object = None  # the last of them to end, for at most `CALLER_TURNS`
+        self._unassigned: bytes | None = None  # the memory at that end, unless a message has run since
         self._attempts = 0  # checkpoints of the present state that need the lock
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
@@ -177,7 +179,8 @@ class Copy:
     def before_message(self) -> None:
         if self.is_spoilt:
             return
-        if self.is_held or (self.is_merging and not self.is_reconciling):
+        if self._stays_held() or (self.is_merging and not self.is_reconciling):
+            self._unassigned = None
             self._follow(self._peek())
         else:
             self._try_to_take()
@@ -198,7 +201,7 @@ class Copy:
             self._is_harmless = True
             if self._uncopied:
                 self.renew(False)
-        elif self.is_reconciling and self._checkpoints:
+        elif self.is_reconciling and self.is_held:
             self.spoil()  # the caller of that checkpoint may assign a state that lacks the merge
 
     def before_exit(self) -> None:
@@ -212,7 +215,7 @@ class Copy:
         if self._every_s is not None and not is_wanted:
             self._mark_stale()
             return True
-        if (is_whole or self._is_harmless) and not self.is_held:
+        if (is_whole or self._is_harmless) and not (self.is_held and self._stays_held()):
             if not self._try_to_take():
                 return False
             self._is_wanted = False
@@ -520,7 +523,7 @@ class Copy:
         if self.is_over:
             return None
         is_whole = self._control.cell.has_whole_state()
-        if self._may_copy(is_whole=is_whole) and not self.is_held:
+        if self._may_copy(is_whole=is_whole) and not self._stays_held():
             self._take()
             return None
         if self._is_unchanged():
@@ -550,7 +553,11 @@ class Copy:
         while copied is not None and not copied.done():
             if merged is not None and self._ends_merge():
                 return True
-            if takes and not (self.is_merging or self.is_held) and self._control.cell.awaits_running_code():
+            if (
+                takes
+                and not (self.is_merging or self._stays_held())
+                and self._control.cell.awaits_running_code()
+            ):
                 self._take()
             elif waited_s >= PATIENCE_S:
                 return False
@@ -598,16 +605,19 @@ class Copy:
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
-            self._returning = task
-            if is_own and cell.last_message() is message:
-                self._release(task)  # no other message begins before its caller has gone on
-                if task.cancelled() or task.result():
-                    self._before_step, self._is_harmless = None, False  # the copy may lack its changes
+            self._returning, self._unassigned = task, self._peek()
+            has_failed = task.cancelled() or task.result() is not None
+            if has_failed or self._unassigned == data:
+                self._release(task)
+            if has_failed and is_own and cell.last_message() is message:
+                self._before_step, self._is_harmless = None, False  # the copy may lack its changes
             self._release_after(task, CALLER_TURNS)
 
         async def rest() -> None:
             if error := await task:
                 raise error
+            if is_own and cell.awaits_running_code():  # so no message ends before the caller has gone on
+                self._release(task)
 
         task.add_done_callback(ended, context=Context())
         return rest
@@ -629,9 +639,16 @@ class Copy:
             self._note_progress()
             return None
 
+    def _stays_held(self) -> bool:
+        """`is_held`, unless a change of the memory shows that the caller of the last checkpoint has gone on."""
+        if self._unassigned is not None and self._peek() != self._unassigned:
+            self._release(self._returning)
+        return self.is_held
+
     def _release(self, checkpoint: object) -> None:
         if self._returning is checkpoint:
-            self._returning, self.is_held = None, bool(self._checkpoints)
+            self._returning = self._unassigned = None
+            self.is_held = bool(self._checkpoints)
 
     def _release_after(self, checkpoint: object, turns: int) -> None:
         if turns:
@@ -748,7 +765,7 @@ class Copy:
         Both sides have acknowledged their changes, so the result is kept whatever its size.
         """
         self.is_reconciling, self._before_step = False, None
-        if self._checkpoints:  # its caller may assign a state that lacks the merge
+        if self._stays_held():  # its caller may assign a state that lacks the merge
             self.spoil()
         self._require_unspoilt()
         if self._can_write():  # by its work, while the merge was harmless
