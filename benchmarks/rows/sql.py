@@ -39,6 +39,7 @@ Compete = Callable[[Host, str], Awaitable[None]]
 
 async def compete(host: Host, url: str, watchdog: bool = False, tick_s: float = TICK_S) -> None:
     @quorate.only_one("poller")
+    @quorate.idempotent
     async def poll(own: quorate.Singleton[None]) -> None:
         host.kept["ticked"] = time.monotonic()
         await asyncio.Event().wait()
@@ -211,7 +212,7 @@ def rows() -> list[Row]:
         Row(
             "postgres-takeover",
             _takeover_figures("PostgreSQL", 0.2),
-            "Three workers with `quorate.start`, default settings and one `async def` loop. A takeover ends at the loop's first tick in "
+            "Three workers with `quorate.start`, default settings and one `async def` loop that is `@idempotent`. A takeover ends at the loop's first tick in "
             "another worker. A plain `def` also needs the start of its interpreter. The lock and the lease row are "
             "[minimal implementations](../benchmarks/peers/by_hand.py) with asyncpg, and do not stop an owner that is cut off.",
             partial(_takeovers, how=compete),

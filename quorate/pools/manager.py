@@ -35,7 +35,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.processes.overload import never_refused
-from quorate.registry import Singleton, decode_member
+from quorate.registry import Singleton, decode_member, idempotent
 from quorate.registry.objects.functions import only_one_class
 from quorate.registry.records.keys import CHECKPOINTS, MEMBERS, RUNNERS, encode_name
 
@@ -188,6 +188,7 @@ class Manager(Singleton[Any]):
 
     # -- the store and the clock ---------------------------------------------------------------------------
 
+    @idempotent  # a new manager looks for the runners that the last one has started
     async def run(self) -> None:
         runners, events = RUNNERS + f"{self._quorate_pool.name}/".encode(), deque[tuple[bytes, Event]]()
         readers = {MEMBERS: self._member_changed, runners: self._key_changed}

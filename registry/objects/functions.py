@@ -78,7 +78,14 @@ def job_class(
         else function.__module__
     )
     name = name or f"{module}.{function.__qualname__}"
-    return class_of(function, name, origin, _job=job, _quorate_name=name)
+    return class_of(function, name, origin, _job=standing_for(function, job), _quorate_name=name)
+
+
+def standing_for[M](function: object, method: M) -> M:
+    """The method that calls a function is `@idempotent` if that is."""
+    if hasattr(function, "_quorate_idempotent"):
+        vars(method)["_quorate_idempotent"] = True
+    return method
 
 
 def class_of(function: Callable[..., Any], name: object, origin: Origin, **members: object) -> type[Function]:

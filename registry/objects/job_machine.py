@@ -86,6 +86,11 @@ class JobMachine:
             return record.not_before
         return max(self._following(record), record.not_before)
 
+    def may_be_in_flight(self, record: JobRecord) -> bool:
+        """False if the record shows that the last run has ended by itself, or that there was none."""
+        was_cut_short = record.last is not None and record.last.result in (INTERRUPTED, GIVEN_UP)
+        return was_cut_short or record.run is not None or record.sampled is not None
+
     def begun(self, record: JobRecord, run: Run, now: float) -> JobRecord:
         """The record that counts an attempt."""
         if run.by_hand:

@@ -35,7 +35,7 @@ from quorate.registry.state.transactions.journal import running_journal
 from .children import ChildFailed
 from .crontab import local_time
 from .job_machine import ATTEMPTS, JobMachine
-from .schedule import Interrupted, LeaseLapsed, Schedule, Work, awaited_task
+from .schedule import Interrupted, LeaseLapsed, Predecessor, Schedule, Work, awaited_task
 
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 PUT_BACK_S = 1.0  # by which a stop is delayed at most, to record that it has cancelled a run
@@ -73,6 +73,7 @@ class Job(NamedTuple):
     method: Callable[..., Awaitable[object]]
     save: Callable[[], Awaitable[None]]  # makes the changes of a run durable
     stop_children: Callable[[], Awaitable[None]]
+    predecessor: Predecessor
     is_debugged: Callable[[], bool] | None = None  # while it is true, a run has no time limit
     has_ended: Callable[[], bool] = lambda: False  # its singleton's process
     verify: Callable[[], None] = lambda: None  # raises if the run must not count as done
@@ -119,6 +120,9 @@ class JobRunner:
                 self._tell_if_ahead(record, now)
                 if (run := machine.next(record, now)) is None:
                     await self._wait(machine.next_time(record) - now)
+                    continue
+                if machine.may_be_in_flight(record) and (delay_s := self._job.predecessor.delay_s()):
+                    await self._wait(delay_s)
                     continue
                 counts = machine.counts(record, run) or not self._trusted
                 try:
@@ -183,6 +187,13 @@ class JobRunner:
 
     async def _call(self, run: Run) -> tuple[str, BaseException | None]:
         """Call the job, and return its result. Raises `Interrupted`."""
+        try:
+            return await self._result_of(run)
+        except BaseException:  # the job's own errors are results
+            self._job.predecessor.interrupted()
+            raise
+
+    async def _result_of(self, run: Run) -> tuple[str, BaseException | None]:
         at = local_time(run.at, self._schedule.zone)
         limit_s = self._schedule.timeout_s
         patience_s = limit_s or self._schedule.period_at(run.at)
@@ -280,7 +291,8 @@ class JobRunner:
             self._log.warning(text, *facts, "It is not repeated")
         else:
             reachable("jobs: an interrupted run is repeated")
-            then = f"Attempt {run.attempt + 1} of {ATTEMPTS} follows in {after.not_before - now:.0f} s"
+            delay_s = max(after.not_before - now, self._job.predecessor.delay_s())
+            then = f"Attempt {run.attempt + 1} of {ATTEMPTS} follows in {delay_s:.0f} s"
             self._log.warning(text, *facts, then)
 
     def _tell_if_ahead(self, record: JobRecord, now: float) -> None:

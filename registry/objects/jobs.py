@@ -116,8 +116,8 @@ def cron(
     If neither the minute nor the hour begins with `*`, a time that daylight saving skips runs at the change, and a repeated
     time runs once. Other jobs run whenever the clock shows a matching time.
 
-    An interrupted run is repeated immediately, and then after 10 s, 1 minute and 5 minutes. An attempt that a planned move
-    cancels does not count. `timeout_s` cannot cancel a thread.
+    After an interrupted run, the next one waits for one session lifetime, unless the job is `@idempotent`. Further repeats follow
+    after 10 s, 1 minute and 5 minutes. An attempt that a planned move cancels does not count. `timeout_s` cannot cancel a thread.
 
     A job with `missed="skip"` and a period under 10 s (5 minutes in a partitioned singleton) records only one run in each
     such span, and changes of its result. The metrics count all its runs.

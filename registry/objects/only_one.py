@@ -12,9 +12,9 @@ from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 
-from .functions import Function, class_of
+from .functions import Function, class_of, standing_for
 from .jobs import require_plain
-from .schedule import LeaseLapsed
+from .schedule import LeaseLapsed, Predecessor
 from .singleton import Singleton
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a loop that has returned starts again
@@ -42,6 +42,9 @@ def only_one(
     warning off. The end is not recorded, so the function runs again after each move, failover or deploy. For work that must not be
     repeated, make a checkpoint at its end, and return immediately if `own.state` has it.
 
+    After it was cancelled or its node has died, it waits for one session lifetime before it runs again. `@idempotent`, below this
+    decorator, turns that off.
+
     The name identifies the loop and its checkpoint. The function may be renamed, be moved, or become a job with that `name`.
 
     The decorated function is a `Singleton` class of that name, with the function as its `run`. Raises `TypeError`, and `EncodeError` for
@@ -64,7 +67,7 @@ def only_one(
         async def run(self: Function) -> None:
             await _run(self, restart)
 
-        return class_of(function, name, Origin.here(), run=run)
+        return class_of(function, name, Origin.here(), run=standing_for(function, run))
 
     return make
 
@@ -75,7 +78,9 @@ async def _run_in_child(server: Function) -> None:
         try:
             return await server._quorate_in_child().run(None)
         except LeaseLapsed as error:
-            await sleep(server._quorate_cell.kernel.clock, FIRST_DELAY_S)
+            predecessor = Predecessor(server._quorate_runtime.host(), server.run)
+            predecessor.interrupted()
+            await sleep(server._quorate_cell.kernel.clock, max(FIRST_DELAY_S, predecessor.delay_s()))
             current_log(LOGGER).warning("the loop %r starts again: %s", server.name, error)
 
 

@@ -12,7 +12,7 @@ from inspect import (
 )
 from itertools import pairwise
 from math import floor, inf
-from typing import Any, Literal
+from typing import Any, Literal, Protocol
 
 from quorate.core import Exit, Pid, current_log
 from quorate.core.runtime.signatures import signature
@@ -223,6 +223,31 @@ class Work:
             task.add_done_callback(self.running.discard)
             await asyncio.wait([task])
         task.result()
+
+
+class Delays(Protocol):
+    """What an object's host knows of interruptions. See `shards/delay.py`."""
+
+    def work_interrupted(self) -> None: ...
+
+    def work_delay_s(self) -> float: ...
+
+
+class Predecessor:
+    """The last execution of a loop or a job, here or on another node. If that `work` is `@idempotent`, nothing waits for it."""
+
+    def __init__(self, host: Delays, work: object) -> None:
+        self._host = host
+        self._may_overlap = hasattr(work, "_quorate_idempotent")
+
+    def interrupted(self) -> None:
+        """The present execution was cancelled or killed just now, and may have a request in flight."""
+        if not self._may_overlap:
+            self._host.work_interrupted()
+
+    def delay_s(self) -> float:
+        """For how much longer the next execution has to wait."""
+        return 0.0 if self._may_overlap else self._host.work_delay_s()
 
 
 @contextmanager

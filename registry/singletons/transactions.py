@@ -24,6 +24,7 @@ from quorate.registry.records.deaths import NO_DEATHS, Row
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
+    Ending,
     Guarded,
     Missing,
     OwnerRecord,
@@ -66,7 +67,8 @@ class Transactions:
         assigned = unchanged(ASSIGNMENTS + name, assigned_revision)
         guards = [absent(OWNERS + name), assigned, *histories.as_known(name)]
         ended = histories.of(name).ended(revision_of(histories.checkpoint(name)))
-        return guards, [self._put_owner(name, host, session), histories.put(name, ended, 0, host.node, row)]
+        begun = histories.put(name, ended, 0, host.node, row, histories.last_ending(name))
+        return guards, [self._put_owner(name, host, session), begun]
 
     async def commit(self, tenure: Tenure, data: bytes, target: Pid, session: int, attempt: int) -> Answer:
         """Make `target` the owner, with the state that was handed over, unless the target's session has ended.
@@ -86,9 +88,8 @@ class Transactions:
                 guards.append(unchanged(CHECKPOINTS + name, tenure.record.revision))
                 history = history.lacking(Missing(fence, self._pid.node, tenure.record.revision))
             own = self._put_owner(name, target, session, fence, attempt)
-            return await self._as_owner(
-                name, fence, guards, [own, histories.put(name, history, 0, target.node), *then]
-            )
+            begun = histories.put(name, history, 0, target.node, ending=tenure.lease.ending())
+            return await self._as_owner(name, fence, guards, [own, begun, *then])
 
     async def reclaim(self, tenure: Tenure, session: int) -> Answer:
         """Continue under a new fence, so that everything guarded by the old one can only fail."""
@@ -108,7 +109,8 @@ class Transactions:
         """
         name, fence, histories = tenure.lease.name, tenure.lease.fence, self._histories
         async with tenure.record.lock():
-            then: list[Op] = [histories.put(name, tenure.still_missing(), fence, None), Delete(OWNERS + name)]
+            ended = histories.put(name, tenure.still_missing(), fence, None, ending=tenure.lease.ending())
+            then: list[Op] = [ended, Delete(OWNERS + name)]
             if not tenure.awaits_state():
                 then.append(histories.put_checkpoint(name, fence, data))
             else_: list[Op] = [Get(OWNERS + name), Get(HISTORIES + name)]
@@ -121,7 +123,9 @@ class Transactions:
         taken = history.knows(fence) and not history.lacks(fence)
         return taken, self._read(result.results[0]), result.revision
 
-    async def release(self, name: bytes, fence: int, session: int, failure: StartFailure | None) -> Answer:
+    async def release(
+        self, name: bytes, fence: int, session: int, failure: StartFailure | None, ending: Ending | None
+    ) -> Answer:
         """End an ownership whose shard is gone. If an earlier write of it arrives meanwhile, nothing happens.
 
         `failure` says why it did not start; that record exists as long as `session` is alive.
@@ -133,7 +137,7 @@ class Transactions:
         if parked is not None:
             unwritten = [one for one in (fence, *parked.holds) if parking.is_unwritten(name, one)]
             history = after_release(history, parked, revision_of(histories.checkpoint(name)), unwritten)
-        then: list[Op] = [Delete(OWNERS + name), histories.put(name, history, fence, None)]
+        then: list[Op] = [Delete(OWNERS + name), histories.put(name, history, fence, None, ending=ending)]
         if failure is not None:
             then.append(Put(FAILURES + name, encode_failure(self._codec, failure), session))
         return await self._as_owner(name, fence, histories.as_known(name), then)

@@ -93,6 +93,7 @@ async def test_code_that_catches_its_cancellation_does_not_act_after_the_next_ow
 class Reads(Probe):
     """Its thread notices within 2 s that it has to stop."""
 
+    @quorate.idempotent  # so only the move keeps the next `run` from starting
     async def run(self):
         stop = threading.Event()
         try:

@@ -15,6 +15,7 @@ def test_a_moved_loop_begins_without_a_notification(seed):
 
     async def main():
         @quorate.only_one("poller")
+        @quorate.idempotent
         async def poll(own):
             began.append((sim.short(own.node.name), sim.now))
             try:

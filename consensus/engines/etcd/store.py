@@ -16,6 +16,7 @@ from zlib import crc32
 from aetcd import rpc
 
 from quorate.consensus.capabilities import Capabilities
+from quorate.consensus.endings import Endings
 from quorate.consensus.errors import (
     NoQuorum,
     OutcomeUnknown,
@@ -55,7 +56,7 @@ from .connection import Compacted, Connection
 from .groups import Groups
 from .lease_cost import warn_of_lease_cost
 from .mirror import Mirror
-from .sessions import Sessions, infos_of, session_of
+from .sessions import Sessions, has_mark, infos_of, session_of
 from .transactions import SESSIONS, Transactions, Txn, exists, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
@@ -123,6 +124,8 @@ class EtcdStore:
             exists=self._sessions.exists,
         )
         self._keeper.session.subscribe_pauses(lambda *_: self._look_for_leader())
+        self.endings = Endings(clock)
+        self.session.subscribe(self.endings.session_changed)
         self._tasks.start(self._follow())
         if address.user or address.cert:
             self._tasks.start(self._check_login(address.user))
@@ -406,9 +409,17 @@ class EtcdStore:
         if ended:  # before the events, so that their callbacks know what this node still has
             self._mirror.sessions_ended(ended)
             self._keeper.sessions_closed(ended)
+            self._note_endings([event for event in records if event.now is None])
         if keys:
+            self.endings.seen(keys)
             self._watches.dispatch(keys)
         self._look_for_leader()
+
+    def _note_endings(self, deleted: Sequence[Event]) -> None:
+        expiries = {one.revision for one in deleted if one.before is not None and has_mark(one.before)}
+        for event in deleted:
+            if session_of(event.key):
+                self.endings.ended(event.revision, has_expired=event.revision in expiries)
 
     def _leader_record(self) -> KeyValue | None:
         """A node without a session, or with one in jeopardy, may be cut off, so it knows no leader."""

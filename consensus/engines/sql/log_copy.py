@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
 
+from quorate.consensus.endings import Endings
 from quorate.consensus.engines.client.applier import Applied, Applier
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.raft import EntryBatch, TermRun
@@ -22,7 +23,7 @@ COMMAND_BYTES = 500  # a command or a row takes as long to apply as this much of
 class LogCopy:
     """`machine` is the state after the row with this `n`, `era` and `mark`. `weight` adds up the work of the rows applied.
 
-    Nobody hears of its changes until `show` is called.
+    Nobody hears of its changes until `show` is called. Until then, it has `endings` of its own.
     """
 
     def __init__(
@@ -35,8 +36,9 @@ class LogCopy:
         self.kept_at = -inf  # when it has last applied such a row
         self._clock = clock
         self.longest_ttl_s = max((one.ttl_s for one in self.machine.sessions()), default=0.0)
-        self._on_applied: Callable[[Sequence[Applied]], None] = lambda applied: None
-        self._on_swept: Callable[[Sequence[Event]], None] = lambda events: None
+        self.endings = Endings(clock)
+        self._on_applied: Callable[[Sequence[Applied]], None] = self._replayed
+        self._on_swept: Callable[[Sequence[Event]], None] = self.endings.seen
         self._error: Exception | None = None
         self.applier = Applier(clock, self.machine, self._applied, self._swept, self._failed)
 
@@ -100,6 +102,10 @@ class LogCopy:
                     f"the log has a command that this version of quorate does not know ({entry.outcome.detail}): upgrade it"
                 )
         self._on_applied(applied)
+
+    def _replayed(self, applied: Sequence[Applied]) -> None:
+        for entry in applied:
+            self.endings.applied(entry.command, entry.outcome)
 
     def _swept(self, events: Sequence[Event]) -> None:
         self._on_swept(events)

@@ -17,6 +17,7 @@ from quorate.registry.records.keys import CHECKPOINTS, HISTORIES, entity_key
 from quorate.registry.records.recent import Recent
 from quorate.registry.records.singleton_records import (
     Checkpoint,
+    Ending,
     History,
     Missing,
     decode_checkpoint,
@@ -143,16 +144,34 @@ class Histories:
         records = [HISTORIES + name, CHECKPOINTS + name]
         return [unchanged(key, revision_of(self._store.peek(key).value)) for key in records]
 
-    def put(self, name: bytes, history: History, fence: int, node: str | None, row: Row | None = None) -> Put:
+    def put(
+        self,
+        name: bytes,
+        history: History,
+        fence: int,
+        node: str | None,
+        row: Row | None = None,
+        ending: Ending | None = None,
+    ) -> Put:
         """Write `history`, with `fence` as the last ownership (0: the one that begins now), which may leave a state on `node`.
 
-        Without `row`, the stored deaths are kept until an ownership ends in order.
+        Without `row`, the stored deaths are kept until an ownership ends in order. Without `ending`, the stored one is kept.
         """
+        stored = self.stored(name)
         if row is None:
-            row = NO_DEATHS if node is None else self.stored(name).row
+            row = NO_DEATHS if node is None else stored.row
+        if ending is None:
+            ending = stored.ending
         missing = tuple(map(self._stamped, history.missing))
-        later = History(fence, node, missing, history.forgotten, history.given_up, row)
+        later = History(fence, node, missing, history.forgotten, history.given_up, row, ending)
         return Put(HISTORIES + name, encode_history(self._site.codec, later))
+
+    def last_ending(self, name: bytes) -> Ending:
+        """For a shard without an owner."""
+        stored = self.stored(name)
+        if stored.node is not None:
+            return Ending.LOST
+        return stored.ending if stored.fence else Ending.CALM
 
     def _stamped(self, state: Missing) -> Missing:
         return state if state.since else replace(state, since=self._site.clock.wall())

@@ -41,7 +41,8 @@ def is_idle(machine: PartitionMachine, tenure: Tenure) -> bool:
 
 def as_idle(tenure: Tenure) -> Idle:
     shard, states = tenure.shard, (tenure.still_missing(), tenure.last_save(), tenure.may_park())
-    return Idle(tenure.lease.fence, shard.idle_s(), shard.keys.rest_s() or 0.0, *states, shard.last_marks())
+    lease, rest_s = tenure.lease, shard.keys.rest_s() or 0.0
+    return Idle(lease.fence, shard.idle_s(), rest_s, *states, shard.last_marks(), lease.ending())
 
 
 class Releases:

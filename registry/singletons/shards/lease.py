@@ -30,8 +30,10 @@ from quorate.core.scheduling.pause import Pause
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import OWNERS, decode_name, noun_of
+from quorate.registry.records.singleton_records import Ending
 
 from .deadline import Deadline
+from .delay import Delay
 from .site import Site
 
 T = TypeVar("T")
@@ -47,7 +49,7 @@ class Lease:
     true. So work that only has to last checks its truth, and work that needs the lease checks `is True`, or awaits `decided`.
     """
 
-    __slots__ = ("barrier", "fence", "hurried", "name", "session", "site", "valid")
+    __slots__ = ("barrier", "delay", "fence", "hurried", "name", "session", "site", "valid")
 
     def __init__(self, site: Site, name: bytes, fence: int, session: int) -> None:
         self.site = site
@@ -57,9 +59,14 @@ class Lease:
         self.valid = site.gate(session)
         self.hurried = False
         self.barrier: asyncio.Task[None] | None = None  # no save begins before its end
+        self.delay: Delay | None = None  # if the class has a loop or jobs
 
     def renew(self, fence: int) -> None:
         self.fence = fence
+
+    def ending(self) -> Ending | None:
+        """For the history, if this ownership ends now."""
+        return None if self.delay is None else self.delay.ending()
 
     def is_listed(self) -> bool:
         """Whether this node's copy of the store has this ownership. Then the next fence is above all revisions in that copy."""

@@ -24,6 +24,7 @@ def fence_of(own: Any, *, reads: bool = False) -> int | None:
 
 
 @quorate.only_one("poller")
+@quorate.idempotent
 def blocking(own: quorate.Own) -> None:
     offset = TABLE.read("mail", "offset", fence=fence_of(own, reads=True)) or 0
     time.sleep(0.2)
@@ -32,6 +33,7 @@ def blocking(own: quorate.Own) -> None:
 
 
 @quorate.only_one("poller")
+@quorate.idempotent
 async def awaiting(own: quorate.Singleton[None]) -> None:
     offset = await TABLE.aread("mail", "offset", fence=fence_of(own, reads=True)) or 0
     await asyncio.sleep(0.2)
@@ -40,6 +42,7 @@ async def awaiting(own: quorate.Singleton[None]) -> None:
 
 
 @quorate.only_one("poller")
+@quorate.idempotent
 async def in_a_thread(own: quorate.Singleton[None]) -> None:
     def poll(fence: int | None) -> None:  # it outlives its owner
         while True:

@@ -1,0 +1,101 @@
+"""Remembers which keys have lately vanished with their sessions, and whether those had expired.
+
+A holder that was killed may have sent a request to another system just before. If its session has expired, that request has had a
+lifetime to finish. If it was closed, as after a proven death, it has not. So the next holder of such a key may want to wait.
+
+This is one node's own observation, by its own clock. No decision about ownership depends on it.
+"""
+
+from collections.abc import Sequence
+from math import inf
+
+from quorate.core import Clock
+
+from .state.commands import ExpireSessions, decode
+from .state.machine import Outcome
+from .store import Event, Timing
+
+KEPT_S = 120.0  # much longer than a session's lifetime
+
+
+class Endings:
+    """Pass it all changes of one copy of the store.
+
+    A node that starts `replays` entries of unknown age. An ending among them counts as recent, unless its key was written since.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self.replays = True
+        self._clock = clock
+        self._since = clock.monotonic()  # it has missed no ending from then on
+        self._tidy_at = inf
+        self._last_revision = 0
+        self._revisions: dict[
+            int, tuple[float, bool]
+        ] = {}  # that have ended sessions: when, and whether by expiry
+        self._keys: dict[bytes, tuple[float, bool]] = {}  # likewise
+
+    def closed_at(self, key: bytes, *, has_vanished: bool = False) -> float:
+        """When the key has vanished with a session that had not expired; -inf if it has not.
+
+        If the caller knows that it `has_vanished` with a session, an ending that this node has missed counts as late as possible.
+        """
+        if key not in self._keys:
+            return self._since if has_vanished else -inf
+        at, has_expired = self._keys[key]
+        return -inf if has_expired else at
+
+    def applied(self, command: bytes, outcome: Outcome) -> None:
+        if outcome.closed:
+            self.ended(outcome.revision, has_expired=isinstance(decode(command), ExpireSessions))
+        self.seen(outcome.events)
+
+    def ended(self, revision: int, *, has_expired: bool) -> None:
+        """Sessions have ended at this revision. The events of their keys follow."""
+        now = self._clock.monotonic()
+        self._revisions[revision], self._last_revision = (now, has_expired), revision
+        self._tidy_at = min(self._tidy_at, now + KEPT_S)
+
+    def seen(self, events: Sequence[Event]) -> None:
+        if not (events and self._revisions):
+            return
+        if self.replays or events[0].revision <= self._last_revision:
+            for event in events:
+                if (ending := self._revisions.get(event.revision)) is not None:
+                    self._keys[event.key] = ending
+                elif self.replays:
+                    self._keys.pop(event.key, None)
+        if (now := self._clock.monotonic()) >= self._tidy_at:
+            self._revisions = _later(self._revisions, now - KEPT_S)
+            self._keys = _later(self._keys, now - KEPT_S)
+            self._tidy_at = now + KEPT_S
+
+    def skipped(self) -> None:
+        """A snapshot has replaced entries."""
+        self._since = self._clock.monotonic()
+
+    def adopt(self, other: "Endings") -> None:
+        """Take over what another copy of the store has seen."""
+        self._revisions = other._revisions | self._revisions
+        self._keys = other._keys | self._keys
+        self._tidy_at = min(self._tidy_at, other._tidy_at)
+
+    def session_changed(self, session: int, opened: bool) -> None:
+        """With its first session, a node has caught up."""
+        self.replays = False
+
+
+def _later[K](endings: dict[K, tuple[float, bool]], than: float) -> dict[K, tuple[float, bool]]:
+    return {key: ending for key, ending in endings.items() if ending[0] > than}
+
+
+def lifetime_s(store: object) -> float:
+    """That of a session. A user's own `Store` does not state it."""
+    timing: Timing = getattr(store, "timing", None) or Timing()
+    return timing.session_ttl_s
+
+
+def delayed_until(store: object, key: bytes, *, has_vanished: bool = False) -> float:
+    """One lifetime after `Endings.closed_at`. A store in memory knows of no deaths, and nor does a user's own."""
+    endings: Endings | None = getattr(store, "endings", None)
+    return -inf if endings is None else endings.closed_at(key, has_vanished=has_vanished) + lifetime_s(store)
