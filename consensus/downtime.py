@@ -32,6 +32,11 @@ class Downtime:
             self._back_at = max(self._back_at, now + min(now - self._renewed_at, RETURN_S))
         self._renewed_at, self._was_served = now, True
 
+    def started(self, now: float) -> None:
+        """With Raft: another voter leads, or no session waits. So the time since this node's start is no outage to make up for."""
+        if not self._was_served:
+            self._renewed_at, self._was_served = now, True
+
     def leads(self, now: float) -> None:
         """This node has become the leader of sessions with a grace. If no other has served it, the store was down at its start."""
         if not self._was_served:

@@ -21,22 +21,22 @@ x-voters: &voters app@a:9101,app@b:9101,app@c:9101
 services:
   a:
     <<: *node
-    command: [node, --name, "app@a:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=120, --voters, *voters, --data-dir, /data]
+    command: [node, --name, "app@a:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=30, --voters, *voters, --data-dir, /data]
     volumes: ["a:/data"]
   b:
     <<: *node
-    command: [node, --name, "app@b:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=120, --voters, *voters, --data-dir, /data]
+    command: [node, --name, "app@b:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=30, --voters, *voters, --data-dir, /data]
     volumes: ["b:/data"]
   c:
     <<: *node
-    command: [node, --name, "app@c:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=120, --voters, *voters, --data-dir, /data]
+    command: [node, --name, "app@c:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=30, --voters, *voters, --data-dir, /data]
     volumes: ["c:/data"]
   web1:
     <<: *node
-    command: [node, --name, "web@web1:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=120, --cluster, *voters]
+    command: [node, --name, "web@web1:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=30, --cluster, *voters]
   web2:
     <<: *node
-    command: [node, --name, "web@web2:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=120, --cluster, *voters]
+    command: [node, --name, "web@web2:9101", --listen-host, 0.0.0.0, --metrics, "0.0.0.0:9102", --grace-s=30, --cluster, *voters]
 
 volumes:
   a:

@@ -6,6 +6,8 @@ from enum import StrEnum
 from quorate.consensus import Timing
 from quorate.core import ConfigError, LinkConfig
 
+GRACE_S = 10.0  # of a node, by default
+
 
 class Preset(StrEnum):
     """The name of a preset. All nodes of a cluster must use the same one."""

@@ -49,3 +49,10 @@ NO_SINGLETON = Description()
 def description_of(kind: object) -> Description:
     """`NO_SINGLETON` for anything but a singleton or its class."""
     return getattr(kind, "_quorate_description", NO_SINGLETON)
+
+
+def waits_for_store(kind: object) -> bool:
+    """Whether the objects of a class wait through a grace."""
+    chosen: bool | None = getattr(kind, "waits_for_store", None)
+    description = description_of(kind)
+    return not (description.runs or description.terminates) if chosen is None else chosen

@@ -83,6 +83,20 @@ def in_jeopardy(session: Session) -> bool:
     return not session.valid() and bool(session.id)
 
 
+def until_gap(session: Session, gate: Callable[[], bool | Pause]) -> Callable[[], bool | Pause]:
+    """Return a gate that closes for good when the present stretch of the lease ends. In jeopardy, that is the next stretch."""
+    if not isinstance(session, NodeSession):
+        return gate
+    is_late = in_jeopardy(session)
+    stretch = session.resumptions + is_late
+
+    def check() -> bool | Pause:
+        answer, now = gate(), session.resumptions
+        return answer if now < stretch else answer is True and now == stretch
+
+    return check
+
+
 async def jeopardy_over(session: Session) -> None:
     """If the session is in jeopardy, wait until it resumes or is lost."""
     while isinstance(session, NodeSession) and isinstance(pause := session.is_alive(session.id), Pause):

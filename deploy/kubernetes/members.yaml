@@ -23,7 +23,7 @@ spec:
             - --name=web@[$(IP)]:9101
             - --cluster=app@quorate-0.quorate:9101,app@quorate-1.quorate:9101,app@quorate-2.quorate:9101
             - --metrics=[$(IP)]:9102
-            - --grace-s=120
+            - --grace-s=30
           env:
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

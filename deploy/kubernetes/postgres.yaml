@@ -48,7 +48,7 @@ spec:
             - --metrics=[$(IP)]:9102
             # To outlast a restart or failover of the database too, add --lossless-store, but only if it loses no commit.
             # That is false for an asynchronous replica. See `quorate docs stores#outages-of-the-store`.
-            - --grace-s=120
+            - --grace-s=30
           env:
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -60,7 +60,7 @@ spec:
             - --voters=app@quorate-0.quorate:9101,app@quorate-1.quorate:9101,app@quorate-2.quorate:9101
             - --data-dir=/data
             - --metrics=[$(IP)]:9102
-            - --grace-s=120
+            - --grace-s=30
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -72,7 +72,7 @@ def run_one(letter: str, port: int) -> None:
     lifespan = quorate.asgi.lifespan(  # at SIGTERM, it hands the node's rooms over
         name=voters[letter],
         voters=list(voters.values()),
-        grace_s=120,  # without a majority, the rooms wait instead of stopping
+        grace_s=120,  # without a majority, the rooms wait that long
         data_dir=f"rooms-data/{letter}",
         cookie="only-for-an-example",
         exports=[Room],

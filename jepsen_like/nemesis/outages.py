@@ -36,7 +36,7 @@ _OF_VOTERS = ("partition-one", "partition-one", "disk-stall", "kill-one", "pause
 
 @dataclass(frozen=True, slots=True)
 class Grace:
-    """`grace_s` and `lossless_store` of these nodes. The others have no grace."""
+    """`grace_s` and `lossless_store` of these nodes. The others have no grace. Without any nodes, all have the default."""
 
     seconds: float = 0.0
     nodes: tuple[str, ...] = ()

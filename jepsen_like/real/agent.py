@@ -47,6 +47,7 @@ from quorate.jepsen_like.sightings import ask_counts, counter_of
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 from quorate.node import Node
+from quorate.presets import GRACE_S
 from quorate.registry.grace import subscribe_pauses
 
 from .hosts.clocks import repair_sleep
@@ -93,7 +94,7 @@ class Setup:
     attached: bool = False  # the cluster is the user's, and so are the cookie and the TLS files
     store: str = "raft"  # the engine
     only_calls: bool = False  # it leaves all singletons to the program
-    grace_s: float = 0.0
+    grace_s: float = GRACE_S
     lossless_store: bool = False
 
 

@@ -28,6 +28,7 @@ from quorate.jepsen_like.record import LeaderRecord
 from quorate.jepsen_like.simulation import SimEvent
 from quorate.jepsen_like.testing.workload import SimpleWorkload
 from quorate.jepsen_like.workloads import WORKLOADS, Workload, find_workload
+from quorate.presets import GRACE_S
 
 from .agent import STORE_VARIABLE, Setup
 from .errors import CallFailed, HarnessError
@@ -233,7 +234,7 @@ class RealCluster:
             data_dir=data_dir,
             listen_host=host,
             preset=spec.preset,
-            grace_s=spec.grace_s,
+            grace_s=GRACE_S if spec.grace_s is None else spec.grace_s,
             lossless_store=spec.lossless_store,
             path=list(sys.path),
             writes=self.writes,

@@ -224,7 +224,8 @@ def _endless(rng: Stream, kinds: Sequence[str], spec: RealSpec, timing: Timing) 
 def drawn(rng: Stream, kind: str, spec: RealSpec, timing: Timing) -> Fault:
     """Return a random fault of a kind."""
     lifetime_s = timing.session_ttl_s
-    longest = max(LONGEST, 2.0 * spec.grace_s / lifetime_s) if ALL_KINDS[kind].group in OUTAGES else LONGEST
+    grace_s = spec.grace_s if spec.grace_s and ALL_KINDS[kind].group in OUTAGES else 0.0
+    longest = max(LONGEST, 2.0 * grace_s / lifetime_s)
     for_s = lifetime_s * (HANG if kind.startswith("disk-hang") else rng.uniform(SHORTEST, longest))
     gap_s = lifetime_s * rng.uniform(*(DATABASE_GAP if lane_of(kind) == "database" else GAP))
     fault = draw_fault(rng, ALL_KINDS[kind], spec.names, timing, gap_s, spec.fault_time_s or for_s)

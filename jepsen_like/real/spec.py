@@ -9,7 +9,7 @@ from quorate.core import ConfigError
 from quorate.core.errors import cited
 from quorate.jepsen_like.runs.spec import require_fault_length
 from quorate.jepsen_like.workloads import Workload, find_workload
-from quorate.presets import Preset
+from quorate.presets import GRACE_S, Preset
 
 from .attach.attachment import Attachment, read_attachment
 from .layout import PLACEHOLDERS, unknown_placeholders
@@ -28,7 +28,7 @@ class RealSpec:
     `attach` is the file of a cluster that already runs. It decides `nodes` and `network`.
     `store` is the name of an engine, whose servers the harness starts itself.
     `fault_time_s` is the length of each fault. With `require_hooks`, a hook that never ran makes the run unknown.
-    `grace_s` and `lossless_store` are those of each `Node`. Some faults then last for up to twice the grace.
+    `grace_s` and `lossless_store` are those of each `Node`. If a grace is given, some faults last for up to twice the grace.
     """
 
     workload: str = "registry"
@@ -47,7 +47,7 @@ class RealSpec:
     store: str = "raft"
     fault_time_s: float | None = None
     require_hooks: bool = False
-    grace_s: float = 0.0
+    grace_s: float | None = None
     lossless_store: bool = False
     attachment: Attachment | None = field(default=None, init=False, repr=False, compare=False)
 
@@ -94,8 +94,8 @@ class RealSpec:
             raise ConfigError(f"a run with --store {self.store} changes no voters: leave out --spares")
 
     def _check_grace(self) -> None:
-        require_grace(self.grace_s, self.lossless_store)
-        if self.grace_s and self._tests_another_program():
+        require_grace(GRACE_S if self.grace_s is None else self.grace_s, self.lossless_store)
+        if (self.grace_s is not None or self.lossless_store) and self._tests_another_program():
             raise ConfigError("--grace-s is for the harness's own nodes, but this run tests another program")
 
     def _tests_another_program(self) -> bool:

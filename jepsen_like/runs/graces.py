@@ -2,7 +2,7 @@
 
 And an outage of the store that is shorter than the grace, and comes alone, restarts nothing.
 That rule applies if all nodes have the grace, no process starts or ends, and the run has no other faults. Then no node loses its session,
-and no singleton ledger starts again in place, unless a client has tried to move it. The workload's own checkers judge the rest.
+and no singleton ledger that waits for the store starts again in place, unless a client has tried to move it. The workload's own checkers judge the rest.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,6 +16,7 @@ from quorate.jepsen_like.nemesis.outages import Grace
 from quorate.jepsen_like.record import FaultRecord
 from quorate.jepsen_like.simulation import Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.registry.description import waits_for_store
 from quorate.registry.grace import resumptions
 
 _NS = 1_000_000_000
@@ -70,7 +71,8 @@ class GraceProbe:
             self._until_s = self._sim.now
             self._resumptions = sum(resumptions(node.store.session) for node in nodes)
             statuses = nodes[0].singletons.status()
-            self._singletons = {str(one.name) for one in statuses if one.partition is None}
+            waiting = [one for one in statuses if waits_for_store(nodes[0].exports.startable(one.kind))]
+            self._singletons = {str(one.name) for one in waiting if one.partition is None}
 
     def verdict(self, history: History, faults: Sequence[FaultRecord]) -> Verdict | None:
         """Return the verdict, or None if the rule does not apply, or no lease has ended."""

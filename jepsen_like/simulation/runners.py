@@ -107,8 +107,9 @@ class Runners:
 
     def backend(self, settings: Mapping[str, Any]) -> "SimBackend":
         """Return the back end for a node with these arguments."""
-        dropped = {*_OF_THE_PLACE, "grace_s", "lossless_store"}  # a runner's work ends with its lease
-        return SimBackend(self, {key: value for key, value in settings.items() if key not in dropped})
+        dropped = {*_OF_THE_PLACE, "lossless_store"}
+        kept = {key: value for key, value in settings.items() if key not in dropped}
+        return SimBackend(self, kept | {"grace_s": 0})  # a runner's work ends with its lease
 
     def happened(self, event: SimEvent) -> None:
         if not self._sim.running(event.node):

@@ -13,7 +13,7 @@ from quorate.consensus import SNAPSHOT_AFTER_BYTES, Timing
 from quorate.core import Clock, ConfigError, LinkConfig, Runtime, sleep
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
-from quorate.presets import Preset
+from quorate.presets import GRACE_S, Preset
 from quorate.registry.errors import NotASingleton
 from quorate.registry.objects.durable.convoy import ConvoyCell
 from quorate.registry.state.stores.layout import VOTERS
@@ -140,7 +140,7 @@ class Simulation:
         store: str = "raft",
         states: str | None = None,
         version: str = "",
-        grace_s: float = 0.0,
+        grace_s: float = GRACE_S,
         lossless_store: bool = False,
         order: Literal["fifo", "seeded"] = "fifo",
         start: bool = True,

@@ -24,6 +24,7 @@ from quorate.jepsen_like.runs.owners import statuses
 from quorate.jepsen_like.runs.runner import SERVED_MIN
 from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.presets import GRACE_S
 
 from .clients import Clients
 from .losses import Losses
@@ -51,7 +52,7 @@ class Scenario:
     failures: tuple[type[BaseException], ...] = (Exception,)
     states: str | None = None
     upgrade: Upgrade | None = None
-    grace_s: float = 0.0
+    grace_s: float = GRACE_S
     lossless_store: bool = False
     expected_losses: Collection[str] = ()
 

@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from quorate.presets import GRACE_S
+
 from . import connect
 from .options import DEFAULTS, Credentials, cleaned
 
@@ -166,9 +168,9 @@ class NodeOptions:
         typer.Option(
             envvar="QUORATE_GRACE_S",
             metavar="SECONDS",
-            help="How long the node and its objects wait for the store in an outage, instead of stopping. Try 120.",
+            help="How long the node and its objects wait for the store in an outage, instead of stopping.",
         ),
-    ] = 0.0
+    ] = GRACE_S
     lossless_store: Annotated[
         bool,
         typer.Option(

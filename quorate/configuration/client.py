@@ -12,4 +12,5 @@ def client_options(given: NodeOptions) -> NodeOptions:
             cluster = [*dict.fromkeys([*known, name] if given.get("data_dir") else known)]
         app_and_host, _, port = name.rpartition(":")
         name = app_and_host if port.isdigit() else name
-    return derived(given, lambda option: option.client, {"name": name, "cluster": cluster, "weight": 0})
+    own: NodeOptions = {"name": name, "cluster": cluster, "weight": 0, "grace_s": 0}
+    return derived(given, lambda option: option.client, own)

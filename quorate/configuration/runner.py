@@ -45,6 +45,7 @@ async def runner_options(
         "topology": topology if topology.listed and topology.listens else "on-demand",
         "listen_host": listen_host if listen_host in _EVERYWHERE else host,
         "join_only": True,
+        "grace_s": 0,  # its work ends with its lease
         "dev": False,  # also with the variable, because a runner has no terminal
     }
     return derived(settings.given, lambda option: option.runner, own)

@@ -77,6 +77,7 @@ def manager_class(pool: Declaration) -> type["Manager"]:
 class Manager(Singleton[Any]):
     """Hands out the slots of one pool, and starts and stops its runners."""
 
+    waits_for_store = True
     _quorate_pool: ClassVar[Declaration]
 
     def __init__(self) -> None:

@@ -4,6 +4,8 @@ Such a claim outlasts a gap in the lease, so its process must not act in the gap
 which goes with the last of them. If a claim is lost, the gate closes for good and the process exits. It may not trap that exit,
 because the messages that have waited for the owner are ahead of the signal.
 
+Without `on_lost`, a claim pauses if all of its process can wait. That is decided when the lease ends, so until then the process needs no gate.
+
 An object, and a process that an object has started, has a gate already. That follows the same session, and is left alone.
 """
 
@@ -12,9 +14,11 @@ from quorate.consensus.node_session import NodeSession
 from quorate.core import Cell, Kernel
 from quorate.core.processes.cell import DEPENDENTS, Gate
 from quorate.core.scheduling.pause import Pause
+from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.errors import ClaimLost
 
 from .claim import Claim
+from .process_work import ProcessWork
 from .registration import RegistrationRequest
 
 
@@ -37,23 +41,40 @@ class _NameGate(Gate):
 class Gates:
     """Sets and removes the gates of one node's registered processes."""
 
-    def __init__(self, kernel: Kernel, session: Session) -> None:
+    def __init__(self, kernel: Kernel, session: Session, work: ProcessWork) -> None:
         self._kernel = kernel
+        self._work = work
         self._session = session
-        self._has_warned = False
 
     def follow(self, claim: Claim, asked: RegistrationRequest) -> None:
         """Let a claim that is `kept` pause or not, as its latest registration asks."""
         if asked.on_lost == "pause":
             self._add(claim)
-        elif claim.pauses:
+        elif not asked.may_pause:
+            self._stop_pausing(claim)
+
+    def decide(self, claim: Claim) -> None:
+        """The lease has a gap, or has had one. Let a claim without `on_lost` pause if its process can wait."""
+        cell = self._kernel.find(claim.pid)
+        if cell is not None and self._can_wait(cell):
+            self._add(claim)
+        else:
+            self._stop_pausing(claim)
+
+    def _can_wait(self, cell: Cell) -> bool:
+        """Whether its exit would end nothing that goes on in a pause, and release nothing. A function is a loop, so it never waits."""
+        if not isinstance(cell, ServerCell) or cell.server._quorate_terminates or cell.trapping:
+            return False
+        linked = map(self._kernel.find, cell.links or ())
+        return all(one is not None and one.trapping for one in linked) and self._work.can_wait(cell.pid)
+
+    def _stop_pausing(self, claim: Claim) -> None:
+        if claim.pauses:
             claim.set_pauses(False)
             self.remove(claim)
 
     def _add(self, claim: Claim) -> None:
         session, cell = self._session, self._kernel.find(claim.pid)
-        if not (isinstance(session, NodeSession) and session.grace_s):
-            self._warn_of_no_grace(claim)
         if isinstance(session, NodeSession) and cell is not None:
             claim.set_pauses(True)
             if cell.gate is None:
@@ -83,14 +104,3 @@ class Gates:
         group, session = cell.context.get(DEPENDENTS), self._session
         is_object = cell.gate is not None and group is not None and group.pid == cell.pid
         return is_object and isinstance(session, NodeSession) and session.grace_s > 0
-
-    def _warn_of_no_grace(self, claim: Claim) -> None:
-        """No error, because a cluster gets its grace node by node."""
-        if not self._has_warned and not self._kernel.stopping:
-            self._has_warned = True
-            self._kernel.limited_log.warning(
-                '%r is registered with on_lost="pause", but %s has no grace, so such processes exit when its lease ends. Pass '
-                "grace_s to the node. With a SQL store, it takes effect when no node of 0.6.0 is left [advice]",
-                claim.name,
-                self._kernel.name,
-            )

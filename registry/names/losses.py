@@ -11,9 +11,7 @@ from .registration import EXITING
 
 log = logging.getLogger("quorate.registry")
 
-CURE = (
-    '. To keep a name through an outage of the store, register it with on_lost="pause" on a node with grace_s'
-)
+CURE = '. To keep a name through an outage of the store, register it with on_lost="pause"'
 
 
 class Losses:

@@ -83,6 +83,10 @@ class OwnedWork:
         """The gate of the tasks."""
         return self._is_over or self._gate()
 
+    def is_gated(self) -> bool:
+        """Whether each task has a gate, and no command runs."""
+        return None not in self._tasks.values() and not self.offshoots.has_commands()
+
     def lasts_s(self) -> float:
         """A task may clean up until it is abandoned."""
         return inf

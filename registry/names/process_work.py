@@ -50,6 +50,11 @@ class ProcessWork:
         for task in self._unnamed.pop(pid.serial, ()):
             self._work_of(cell).add(task)
 
+    def can_wait(self, pid: Pid) -> bool:
+        """Whether the gate of a named process would stop all of its tasks, and it runs no command."""
+        work = self._named.get(pid.serial)
+        return work is None or work.is_gated()
+
     def name_lost(self, pid: Pid) -> None:
         """If the loss ends the process, cancel its tasks now, because its `terminate` may take seconds."""
         cell = self._kernel.find(pid)

@@ -10,7 +10,7 @@ only while the store cannot have given the name to another host. A host never ha
                                           │  └────────── Resume ────────────┴──────────┘          v
                                           │  └─────────────────── under a new fence ────────── UNCERTAIN ─> IDLE
                                           └─ crashed, removed, or without work ─> RELEASING ─> IDLE
-    session lost: anything that has a process goes to PARKING, then IDLE.
+    session lost, or lapsed: anything that has a process goes to PARKING, then IDLE.
 
 The process handles messages only in RUNNING. A commit whose outcome is unknown may still be carried out
 later, so its owner must not simply resume. It first renews its own record (`Reclaim`), after which the old
@@ -158,7 +158,7 @@ class Vacate(Effect):
 
 @record(frozen=True, slots=True)
 class Park(Effect):
-    """The session is lost: stop the process, and keep its state for later (if `started`). Then: `parked`."""
+    """The session is lost, or the ownership has lapsed: stop the process, and keep its state for later (if `started`). Then: `parked`."""
 
     fence: int
     started: bool
@@ -259,6 +259,10 @@ class Ownership:
         if self.phase is not Phase.PARKING:
             self.phase = Phase.IDLE
         return []
+
+    def lapsed(self, fence: int) -> list[Effect]:
+        """The lease has had a gap, which this ownership does not outlast. If the session resumes, the record is released."""
+        return self._park() if self.phase in _HAS_PROCESS and fence == self.fence else []
 
     def assigned(
         self, where: Target | None, revision: int, now: float, *, rests_until: float = float("-inf")

@@ -28,6 +28,8 @@ OUTAGE_S = 45.0  # longer than the library's limits for a write, a message in pr
 class Watched:
     """The world sees when its code runs, except `hand_over`, which only reads."""
 
+    waits_for_store = True
+
     def __init__(self, world):
         super().__init__(world)
         self._act("constructor")

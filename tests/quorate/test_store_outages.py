@@ -186,6 +186,31 @@ def test_a_restart_of_a_slow_database_moves_no_class_that_has_two_names(options)
     simulate(main)
 
 
+@pytest.mark.parametrize("seed", [0, 1, 7])
+@pytest.mark.parametrize("store", ["raft", "sql"])
+def test_a_grace_does_not_delay_a_takeover_in_a_new_cluster(store, seed):
+    class Idle(quorate.Singleton[None], name="idle"):
+        pass
+
+    async def takeover_s(**options):
+        async with Simulation(seed=seed, nodes=3, store=store, exports=[Idle], **options) as sim:
+            await sim.start("n1", sim.node("n1").singleton(quorate.Name(Idle, f"p{seed}")))
+
+            def owner(name):
+                return next((one.owner for one in sim.node(name).singletons.status()), None)
+
+            while owner("n1") is None:
+                await sim.run_for(0.01)
+            first, began = owner("n1"), sim.now
+            other = next(name for name in sim.names if name != sim.short(first))
+            sim.isolate(sim.short(first))
+            while owner(other) in (None, first):
+                await sim.run_for(0.05)
+            return sim.now - began
+
+    assert simulate(takeover_s) <= 1.1 * simulate(lambda: takeover_s(grace_s=0))
+
+
 def test_a_waiting_node_hands_its_state_to_a_later_owner():
     async def main():
         async with cluster(**GRACE) as sim:

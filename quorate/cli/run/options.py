@@ -97,12 +97,12 @@ def run(
     fault_time_s: FaultTimeOption = None,
     require_hooks: RequireHooksOption = False,
     grace_s: Annotated[
-        float,
+        float | None,
         typer.Option(
-            help="The grace of the nodes. Cuts, pauses and outages then last up to twice as long.",
+            help="Another grace for the nodes than their default. Cuts, pauses and outages then last up to twice as long.",
             metavar="SECONDS",
         ),
-    ] = 0.0,
+    ] = None,
     lossless_store: Annotated[
         bool,
         typer.Option(

@@ -28,6 +28,7 @@ from quorate.core import ProcessControl, QuorateError, sleep
 from quorate.core.goals import reachable
 from quorate.core.scheduling.pause import Pause
 from quorate.registry.errors import ClaimLost
+from quorate.registry.grace import until_gap
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import OWNERS, decode_name, noun_of
 from quorate.registry.records.singleton_records import Ending
@@ -47,16 +48,18 @@ class Lease:
 
     `valid()` is True while its session is certainly alive, and False once the ownership has ended. In jeopardy, it is a `Pause`, which is
     true. So work that only has to last checks its truth, and work that needs the lease checks `is True`, or awaits `decided`.
+    Unless it `waits`, the ownership ends with the first gap in the lease.
     """
 
-    __slots__ = ("barrier", "delay", "fence", "hurried", "name", "session", "site", "valid")
+    __slots__ = ("barrier", "delay", "fence", "hurried", "name", "session", "site", "valid", "waits")
 
-    def __init__(self, site: Site, name: bytes, fence: int, session: int) -> None:
+    def __init__(self, site: Site, name: bytes, fence: int, session: int, *, waits: bool = True) -> None:
         self.site = site
         self.name = name
         self.fence = fence
         self.session = session
-        self.valid = site.gate(session)
+        self.waits = waits
+        self.valid = site.gate(session) if waits else until_gap(site.store.session, site.gate(session))
         self.hurried = False
         self.barrier: asyncio.Task[None] | None = None  # no save begins before its end
         self.delay: Delay | None = None  # if the class has a loop or jobs
@@ -85,7 +88,7 @@ class Lease:
 
     def grace_s(self) -> float:
         session = self.site.store.session
-        return session.grace_s if isinstance(session, NodeSession) else 0.0
+        return session.grace_s if self.waits and isinstance(session, NodeSession) else 0.0
 
     def deadline(self) -> Deadline | None:
         """The times of the node's drain, if there is one and this ownership can still use them."""
