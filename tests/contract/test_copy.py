@@ -934,14 +934,23 @@ class Ahead(Merges):
         self.begin_to_save()
         await self.written.wait()
 
-    def save_under_the_lock(self):
+    def save_under_the_lock(self, how):
         async def work():
             async with self.lock:
                 await asyncio.sleep(1)
-                await self.checkpoint({"given": 1})
-                self.add("given")
+                if how == "shielded":
+                    await asyncio.shield(self.checkpoint({"given": 1}))
+                    self.add("given")
+                else:
+                    self.add("given")
+                    await self.checkpoint({"given": 1, "stamp": 0})
+            if how == "in a group":
+                await asyncio.Event().wait()
 
-        self.task = asyncio.create_task(work())
+        async def group():
+            await asyncio.gather(work())
+
+        self.task = asyncio.create_task(group() if how == "in a group" else work())
 
     async def add_under_the_lock(self):
         quorate.Ref.of(self).cast(type(self).fail, "bug", 0.5)
@@ -962,9 +971,10 @@ async def test_a_given_state_stays_if_its_message_ends_before_the_assignment(sta
     assert await stage.ask("read") == stage.all_are({"given": 1})
 
 
+@pytest.mark.parametrize("how", ["shielded", "assigned first", "in a group"])
 @on_stage(Ahead)
-async def test_a_state_that_is_assigned_holds_no_reply_back(stage):
-    await stage.tell("save_under_the_lock")
+async def test_a_state_that_is_assigned_holds_no_reply_back(stage, how):
+    await stage.tell("save_under_the_lock", how)
     assert await stage.ask("add_under_the_lock") == stage.all_are(1)
     assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
 

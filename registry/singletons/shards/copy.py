@@ -90,6 +90,7 @@ class Copy:
 
     __slots__ = (
         "_attempts",
+        "_awaiter",
         "_before_step",
         "_checkpoints",
         "_control",
@@ -154,6 +155,7 @@ class Copy:
         self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
         self._returning: object = None  # the last of them to end, for at most `CALLER_TURNS`
         self._unassigned: bytes | None = None  # the memory at that end, unless a message has run since
+        self._awaiter: asyncio.Task[Any] | None = None  # has its result, which it may pass on by ending
         self._attempts = 0  # checkpoints of the present state that need the lock
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
@@ -605,7 +607,7 @@ class Copy:
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
-            self._returning, self._unassigned = task, self._peek()
+            self._returning, self._unassigned, self._awaiter = task, self._peek(), None
             has_failed = task.cancelled() or task.result() is not None
             if has_failed or self._unassigned == data:
                 self._release(task)
@@ -616,8 +618,7 @@ class Copy:
         async def rest() -> None:
             if error := await task:
                 raise error
-            if is_own and cell.awaits_running_code():  # so no message ends before the caller has gone on
-                self._release(task)
+            self._returned(task)
 
         task.add_done_callback(ended, context=Context())
         return rest
@@ -639,15 +640,24 @@ class Copy:
             self._note_progress()
             return None
 
+    def _returned(self, checkpoint: object) -> None:
+        """The running task has the result. That is the caller, unless it only passes the result on, as for `shield` and `gather`."""
+        graph = asyncio.capture_call_graph(limit=0)
+        if graph is None or not graph.awaited_by or self._control.cell.awaits_running_code():
+            self._release(checkpoint)  # a message that awaits it cannot end before it has gone on
+        elif self._returning is checkpoint:
+            self._awaiter = asyncio.current_task()
+
     def _stays_held(self) -> bool:
-        """`is_held`, unless a change of the memory shows that the caller of the last checkpoint has gone on."""
-        if self._unassigned is not None and self._peek() != self._unassigned:
+        """`is_held`, unless the caller of the last checkpoint has gone on: its task lives on, or the memory has changed."""
+        lives_on = self._awaiter is not None and not self._awaiter.done()
+        if lives_on or (self._unassigned is not None and self._peek() != self._unassigned):
             self._release(self._returning)
         return self.is_held
 
     def _release(self, checkpoint: object) -> None:
         if self._returning is checkpoint:
-            self._returning = self._unassigned = None
+            self._returning = self._unassigned = self._awaiter = None
             self.is_held = bool(self._checkpoints)
 
     def _release_after(self, checkpoint: object, turns: int) -> None:
