@@ -14,7 +14,6 @@ from quorate.registry.records.keys import encode_name
 
 from .functions import Function, class_of, standing_for
 from .jobs import require_plain
-from .schedule import LeaseLapsed, Predecessor
 from .singleton import Singleton
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a loop that has returned starts again
@@ -72,24 +71,15 @@ def only_one(
     return make
 
 
-async def _run_in_child(server: Function) -> None:
-    """The guard kills shortly before the lease ends, so the delay lets the gate decide whether it does."""
-    while True:
-        try:
-            return await server._quorate_in_child().run(None)
-        except LeaseLapsed as error:
-            predecessor = Predecessor(server._quorate_runtime.host(), server.run)
-            predecessor.interrupted()
-            await sleep(server._quorate_cell.kernel.clock, max(FIRST_DELAY_S, predecessor.delay_s()))
-            current_log(LOGGER).warning("the loop %r starts again: %s", server.name, error)
-
-
 async def _run(server: Function, restart: bool | None) -> None:
     clock, backoff = server._quorate_cell.kernel.clock, Backoff(FIRST_DELAY_S, MAX_DELAY_S)
     task, log = asyncio.current_task(), current_log(LOGGER)
     while True:
         began = clock.monotonic()
-        await (_run_in_child(server) if server._quorate_blocks else server._quorate_function(server))
+        if server._quorate_blocks:
+            await server._quorate_in_child().run(None)
+        else:
+            await server._quorate_function(server)
         if (task is not None and task.cancelling()) or server._quorate_runtime.host().is_deleted:
             return  # it was told to stop
         if not restart:

@@ -29,7 +29,7 @@ class Interrupted(RuntimeError):
 
 
 class LeaseLapsed(Interrupted):
-    """The guard has killed a child process, on a node with a grace. If the session resumes, only the loop or the job starts again."""
+    """The guard has killed a child process, on a node with a grace. If the session resumes, only the job starts again."""
 
 
 @dataclass(frozen=True, slots=True)

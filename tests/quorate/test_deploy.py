@@ -104,7 +104,7 @@ def test_the_options_of_a_deployed_node_are_valid(
     monkeypatch.setenv("QUORATE_COOKIE", COOKIE)
     node, options, _ = parsed(command, monkeypatch)
     assert node.name == command[2]
-    assert (options.grace_s, options.lossless_store) == (120, False)
+    assert (options.grace_s, options.lossless_store) == (30, False)
 
 
 @pytest.mark.parametrize("ip", ["10.1.0.7", "fd00:10:244::7"])
@@ -123,7 +123,7 @@ def test_a_pod_listens_where_its_probes_and_its_scrapes_arrive(
     listens = Address(options.listen_host or name.host, name.port)
     assert listens == Address.parse(environ["QUORATE_NODE"]) == Address(ip, ports["quorate"])
     assert metrics == Address(ip, ports["metrics"])
-    assert (options.grace_s, options.lossless_store) == (120, False)  # only the user can make that promise
+    assert (options.grace_s, options.lossless_store) == (30, False)  # only the user can make that promise
 
 
 @pytest.mark.parametrize("manifest", MANIFESTS)

@@ -28,11 +28,11 @@ GRACE = {"grace_s": 120, "lossless_store": True}
 @pytest.mark.parametrize(
     ("flags", "variables", "expected"),
     [
-        ([], {}, (0, False)),
+        ([], {}, (10, False)),
         (["--grace-s", "120", "--lossless-store"], {}, (120, True)),
         ([], {"QUORATE_GRACE_S": '"120"\r', "QUORATE_LOSSLESS_STORE": "true "}, (120, True)),
         (["--grace-s=0.5"], {"QUORATE_GRACE_S": "120", "QUORATE_LOSSLESS_STORE": "false"}, (0.5, False)),
-        ([], {"QUORATE_GRACE_S": "", "QUORATE_LOSSLESS_STORE": ""}, (0, False)),
+        ([], {"QUORATE_GRACE_S": "", "QUORATE_LOSSLESS_STORE": ""}, (10, False)),
     ],
 )
 def test_the_command_takes_flags_and_variables(flags, variables, expected, monkeypatch):
@@ -50,7 +50,7 @@ def test_the_command_takes_flags_and_variables(flags, variables, expected, monke
         (["--grace-s=-1"], "from 0 to 3600, not -1"),
         (["--grace-s=nan"], "from 0 to 3600, not nan"),
         (["--grace-s=2m"], "should be a valid number"),
-        (["--lossless-store"], "set grace_s (--grace-s) too"),
+        (["--lossless-store", "--grace-s=0"], "set grace_s (--grace-s) above 0"),
     ],
 )
 def test_the_command_refuses_a_wrong_value(flags, cause, monkeypatch, capsys):

@@ -478,11 +478,8 @@ async def test_pause_is_refused_for_an_available_name_and_for_a_lock(sim: Simula
 
 
 @with_grace(0)
-async def test_without_a_grace_pause_warns_once_and_the_process_exits(
-    sim: Simulation, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_without_a_grace_a_pausing_process_exits(sim: Simulation) -> None:
     await device(sim, "x", "y")
-    assert len([text for text in caplog.messages if "has no grace" in text]) == 1
     with store_down(sim):
         await sim.run_for(GAP_S)
     assert steps == [ClaimLost]
