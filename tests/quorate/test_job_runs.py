@@ -165,7 +165,7 @@ def test_a_run_that_ends_its_singleton_is_given_up(shared: bool, caplog: pytest.
             singleton(quorate.every(DAY, missed="once"), runs, fatal, shared=shared)
         ) as cluster:
             await cluster.command("run_now")
-            await cluster.sim.run_for(30)
+            await cluster.sim.run_for(35)  # two lifetimes of a session have passed
             status = await cluster.status()
             assert (status.state, status.attempts, len(runs)) == ("retrying", 3, 3)
             await cluster.jump(60)
@@ -177,7 +177,8 @@ def test_a_run_that_ends_its_singleton_is_given_up(shared: bool, caplog: pytest.
             assert (await cluster.status()).state == "scheduled"
 
     simulate(main)
-    assert "Attempt 3 of 5 follows in 10 s" in caplog.text and "given up after 5 attempts" in caplog.text
+    assert "Attempt 3 of 5 follows in 15 s" in caplog.text and "Attempt 4 of 5 follows in 60 s" in caplog.text
+    assert "given up after 5 attempts" in caplog.text
 
 
 @pytest.mark.long
@@ -219,9 +220,9 @@ def test_an_orderly_stop_costs_no_attempt(repeat: bool) -> None:
             await cluster.sim.start("n1", cluster.node.singletons.pause("w"))
             await cluster.until(lambda: cluster.node.singletons.pid_of("w") is None)
             await cluster.sim.start("n1", cluster.node.singletons.resume("w"))
-            await cluster.sim.run_for(3)
+            await cluster.sim.run_for(18)  # the repeat waits for a session's lifetime
             await cluster.sim.start("n1", cluster.node.close())
-            await cluster.restart(kind)
+            await cluster.restart(kind, for_s=40)
             status = await cluster.status()
             if repeat:
                 assert (status.state, status.attempts, runs) == ("running", 1, runs[:1] * 3)
