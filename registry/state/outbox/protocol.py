@@ -39,7 +39,7 @@ DONE = -1
 UNMARKED = -2  # done, by a receiver that might do it again
 TICKET = -3  # the body is the ticket
 BEGUN = -4  # the method has saved a part of its changes, and has not returned. `rows.py` has its bodies
-BY_CALL = b"-"  # the body of a mark `BEGUN` if only calls to its own object have saved. The method runs again
+BY_CALL = b"-"  # a body of `BEGUN` that releases up to 0.7.0 have stored. It counts as empty
 
 MAX_TIMEOUT_S = 3600.0  # of an attempt
 TOUCH = b"touch"

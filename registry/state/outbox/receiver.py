@@ -37,14 +37,6 @@ MIDWAY = (
     "lets {} commit before its message is complete. After a crash or an error there, the message is PartlyDone, and later ones wait "
     "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent [advice]"
 )
-CALLS_ITSELF = (
-    "sees {} save through a call to its own object. A crash or an error after that repeats the call, and a declared error does not "
-    "undo it. {}. If the call can be repeated, mark the method @quorate.idempotent [advice]"
-)
-REPEATS = (
-    "runs {} again, although it has saved through a call to its own object, so that change may be made twice. {}. If the call can be "
-    "repeated, mark the method @quorate.idempotent [notice]"
-)
 KEEPS = (
     "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Refuse without "
     "a change: in a class without a model, call self.state.discard() first. If the changes only record the refusal, set "
@@ -55,7 +47,6 @@ KEEPS = (
 class MarkedDelivery(Delivery):
     """A message for a `Durable`, whose mark goes with the method's last commit."""
 
-    only_calls = True  # have saved for it, in this attempt and earlier ones
     # `begun` is about earlier attempts, and these are about this one.
     retires = _commits = _overtaken = False
     _first_key = ""
@@ -96,8 +87,6 @@ class MarkedDelivery(Delivery):
     async def admit(self) -> Answer | None:
         if (answer := self._receiver.judge(self) or await super().admit()) is None:
             self._receiver.running[self.attempt.stream] = self
-            if self.begun and self.only_calls and not hasattr(self.method, "_quorate_idempotent"):
-                self._warn(REPEATS, loss=True)
         return answer
 
     def close(self) -> None:
@@ -109,12 +98,9 @@ class MarkedDelivery(Delivery):
             # Without a model, other code may save the method's changes.
             self._commits |= saved is not self.message or running_way() is self or journal.has_blocks
             self._add_up(saved)
-            self.only_calls &= saved is not self.message and running_way() is not self
-            self._receiver.keep(
-                journal.change_apart, self.attempt, (BEGUN, BY_CALL if self.only_calls else b"")
-            )
+            self._receiver.keep(journal.change_apart, self.attempt, (BEGUN, b""))
             if not (journal.retired or hasattr(self.method, "_quorate_idempotent")):
-                self._warn_once(CALLS_ITSELF if self.only_calls else MIDWAY)
+                self._warn_once(MIDWAY)
 
     def _add_up(self, one: Transaction | None) -> None:
         if one is not None and (work := self._journal.machine.unsaved.get(one)) is not None:
@@ -154,7 +140,7 @@ class MarkedDelivery(Delivery):
                 )
             elif self._refuses_after_commit:
                 answer = encode_failure(self.codec, refusal)
-            elif not self.only_calls and (self.begun or (leaves and self._commits)):
+            elif self.begun or (leaves and self._commits):
                 answer = BEGUN, kind.encode()
             else:
                 answer = encode_failure(self.codec, refusal)
@@ -223,10 +209,10 @@ class Receiver:
             assert mark is not None
             if mark.kind != BEGUN:
                 return self._repeat((mark.kind, mark.body))
-            delivery.only_calls = mark.body == BY_CALL
-            is_idempotent = hasattr(delivery.method, "_quorate_idempotent") and not mark.body
-            if not (attempt.again or delivery.only_calls or is_idempotent):
-                return mark.kind, mark.body
+            error = b"" if mark.body == BY_CALL else mark.body
+            is_idempotent = hasattr(delivery.method, "_quorate_idempotent") and not error
+            if not (attempt.again or is_idempotent):
+                return BEGUN, error
             delivery.begun = True
         if delivery.dormant:
             if not is_entity((journal.owned.name, journal.key)):

@@ -5,8 +5,8 @@
 
 Each is a msgpack list of `VERSION` and the fields. A later release may append fields under the same version.
 
-The body of a mark `BEGUN` is empty, or the name of the declared error that followed a commit, or `BY_CALL` (`-`) if only calls to
-the method's own object have saved. After `BY_CALL`, the method runs again. Release 0.4.0 reads each of them as empty.
+The body of a mark `BEGUN` is empty, or the name of the declared error that followed a commit. Release 0.4.0 reads both as empty.
+Releases up to 0.7.0 have stored `BY_CALL` (`-`) if only calls to the method's own object had saved.
 """
 
 from collections.abc import Callable

@@ -343,18 +343,16 @@ def test_a_committed_retirement_completes_its_message(method):
 
 @pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
 @pytest.mark.parametrize("queued", [False, True])
-def test_a_method_that_saves_by_calling_its_object_is_repeated_and_refuses_with_a_warning(base, queued):
+@pytest.mark.parametrize("ending", [quorate.Retry, Declined])
+def test_a_call_to_its_own_object_is_a_commit_of_the_method(base, queued, ending):
     async def body(self):
-        if len(self.runs) > 1:
-            raise Declined
         if not queued:
             await asyncio.sleep(1)
         await quorate.Ref.of(self).call(Methods.put)
-        raise quorate.Retry
+        raise ending
 
-    *outcome, log = paid(body, "beside", base, advice=True)
-    assert outcome == [[1], 1, [1, 2]] and "a call to its own object" in log and "although it refuses" in log
-    assert ("last=True" in log) == (base is not quorate.Durable)
+    *outcome, log = paid(body, "beside", base)
+    assert outcome == [[1], 0, [1]] and "PartlyDone" in log
 
 
 @ways
