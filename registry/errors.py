@@ -163,7 +163,7 @@ class DoesNotStart(SingletonError, CallError):
     * `name=`, if a class may have been renamed: see `docs/data.md#renaming-a-class`.
     * an alias, if a field may have been renamed: see `docs/data.md#changing-a-model`.
     * `roll_back_before`, if the start would undo an upgrade: see `docs/data.md#roll-an-upgrade-back`.
-    * `own_checkpoints`, if the start could copy the checkpoint of a former `Singleton` twice: see
+    * `own_checkpoints`, if the start could copy a checkpoint over later changes: see
       `docs/upgrading.md#checkpoints-of-a-durable`.
     """
 

@@ -232,18 +232,16 @@ class KeepsBothWithoutMark(KeepsBoth):
 
 
 class CountsStarts(KeepsBothByHelper):
+    own_checkpoints = True
+
     def take_over(self, state):
         super().take_over(state)
         self.state["starts"] = self.state.get("starts", 0) + 1
 
 
-class SaysThatItKeepsBoth(CountsStarts):
-    own_checkpoints = True
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("style", "release"), [(KeepsBothByHelper, "0.3"), (SaysThatItKeepsBoth, "0.3"), (CountsStarts, "0.4")]
+    ("style", "release"), [(KeepsBothByHelper, "0.3"), (CountsStarts, "0.3"), (KeepsBothByHelper, "0.4")]
 )
 @on_stage(KeepsBothWithoutMark)
 async def test_a_durable_gets_its_own_checkpoint_of_an_earlier_release(stage, style, release):

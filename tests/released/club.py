@@ -87,6 +87,8 @@ class Cloakroom(quorate.Singleton[object], name="cloakroom"):
 class Scale(quorate.Durable, name="scale"):
     """It copies its own checkpoint at each start."""
 
+    own_checkpoints = True
+
     def take_over(self, state):
         self.inherited = state
         if state is not None:

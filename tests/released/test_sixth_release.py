@@ -96,6 +96,7 @@ def test_a_singleton_begins_with_the_state_of_its_creation(sixth):
     in_cluster(sixth, "club/cluster", steps)
 
 
+@pytest.mark.parametrize("sixth", ["7c7612ce", "c604209c"], indirect=True)  # later ones do not record it
 def test_a_checkpoint_is_known_to_be_copied(sixth, monkeypatch, caplog):
     monkeypatch.setattr(Scale, "own_checkpoints", "formerly")
 

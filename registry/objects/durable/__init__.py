@@ -117,8 +117,8 @@ class Durable(Singleton[Any], Generic[Model]):
     own_checkpoints: ClassVar[bool | Literal["formerly"] | None] = None
     """Says what a checkpoint is if no stored record does. A warning or an error asks for it.
 
-    True: the class has made it, so `take_over` gets it at each start. False: it is from the class's time as a `Singleton`, so
-    `take_over` gets it only until the object has a state. A class with `hand_over` always counts as True.
+    True: the class has made it, so `take_over` gets it at each start, and may change `state`. False: it is from the class's time as a
+    `Singleton`, so `take_over` gets it only until the object has a state. A class with `hand_over` always counts as True.
 
     "formerly": the class has stopped making checkpoints. That is like False, even for a checkpoint that is recorded as its own.
     """

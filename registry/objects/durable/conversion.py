@@ -6,13 +6,14 @@ The mark is saved in the same write as the copy:
     \\0checkpoint    INHERITED or OWN, then the digest of the checkpoint that was taken, if any
     \\0uncopied      in place of a mark: the digest of a checkpoint that `take_over` had not copied when the state began.
                     BLANK precedes it if there was nothing to copy. UNKNOWN replaces it if a start has found no way to tell
-    \\0copied1       the digest of an own checkpoint with which `take_over` has changed the state
+    \\0copied1       the digest of an own checkpoint with which `take_over` has changed the state, up to release 0.7.0
 
 A *blank* checkpoint has only zeros, empty values and defaults of the model, so its copy may change nothing. It counts as copied
 if `take_over` has used `self.state`, and has not kept it in an attribute. If `take_over` has done neither, each start gets it.
 
 A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
-If `take_over` then changes the state, that may be a second copy, a reset or an intended rewind. No value tells which, so it only warns.
+If `take_over` then changes the state, that may be a second copy, a reset or an intended rewind. No value tells which,
+so the start is refused unless `own_checkpoints` is True.
 With `own_checkpoints = "formerly"`, the last one counts as inherited.
 
 Earlier releases have left states with a checkpoint, but no mark. Release 0.4 marked each copy, so a checkpoint from its time is the
@@ -28,12 +29,10 @@ from contextlib import contextmanager
 from hashlib import blake2b
 from numbers import Number
 from typing import Any, Literal, cast
-from weakref import WeakSet
 
 from msgpack import ExtType, packb
 
 from quorate.core import Code, current_log
-from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 from quorate.core.values.frozendicts import raw
 from quorate.core.values.message_types import field_names_of
 from quorate.registry.logs import LOGGER
@@ -50,10 +49,9 @@ LARGE = (
 )
 # Short, because callers see only the beginning of a failed start's error.
 CURE = "In the class, set own_checkpoints = True if it makes checkpoints, or own_checkpoints = False if it was a Singleton"
-OWN_CURE = 'Call each entity once, then set own_checkpoints = "formerly" if the class makes none now, or True if it still does'
-
-# The classes that have made a checkpoint in this process. Any other may have stopped making them.
-CHECKPOINTERS: WeakSet[type] = WeakSet()
+OWN_CURE = (
+    'Set own_checkpoints = True if that is meant for each start, or "formerly" if the class makes none now'
+)
 
 
 class Conversion:
@@ -126,20 +124,13 @@ class Conversion:
         self._journal.change(COPIED, None)
 
     async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
-        changed: list[bytes] = []
-        with self._checking(changed.extend):
+        """Raises `RuntimeError` before anything is saved that may overwrite later changes."""
+        with self._unchanged(f"take_over has changed self.state, perhaps back to its checkpoint. {OWN_CURE}"):
             await begin(checkpoint)
-        if changed and self._server._quorate_runtime.checkpoint_at is None:
-            self._journal.change(COPIED, self._digest)
-            self._journal.host.warn(
-                "changes self.state in take_over, which gets the object's own checkpoint at each start. If it copies that, "
-                f"it overwrites later changes. {OWN_CURE}{ADVICE if type(self._server) in CHECKPOINTERS else NOTICE}",
-                loss=True,
-            )
 
     @contextmanager
-    def _checking(self, check: Callable[[list[bytes]], None]) -> Generator[None, None, None]:
-        """Call `check` with the user's parts that the block has changed: before each of its commits, and at its end."""
+    def _unchanged(self, refusal: str) -> Generator[None, None, None]:
+        """Raise `RuntimeError` if the block changes the user's parts without a new checkpoint: before each commit, and at its end."""
         journal, one = self._journal, self._journal.current()
         assert one is not None
         since = journal.savepoint(one)
@@ -147,7 +138,9 @@ class Conversion:
         def check_changes(*_: object) -> None:
             work = journal.machine.work_of(one)
             before = since.before if work is since.work else work.before
-            check([part for part, data in before.items() if part[0] and journal.parts.get(part) != data])
+            changed = any(part[0] and journal.parts.get(part) != data for part, data in before.items())
+            if changed and self._server._quorate_runtime.checkpoint_at is None:
+                raise RuntimeError(refusal)
 
         one.before_write = check_changes
         try:
@@ -168,12 +161,7 @@ class Conversion:
             return
         if journal.parts.get(UNCOPIED) == self._digest:
             raise RuntimeError(f"self.state may or may not contain the old checkpoint. {CURE}")
-
-        def require_unchanged(changed: list[bytes]) -> None:
-            if changed and server._quorate_runtime.checkpoint_at is None:
-                raise RuntimeError(f"take_over may have copied its checkpoint twice, and is undone. {CURE}")
-
-        with self._checking(require_unchanged):
+        with self._unchanged(f"take_over may have copied its checkpoint twice, and is undone. {CURE}"):
             await begin(checkpoint)
         if server._quorate_runtime.checkpoint_at is not None:
             return

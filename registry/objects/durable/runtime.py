@@ -42,7 +42,7 @@ from quorate.registry.state.transactions.parts import FORMER, NO_ROWS, VERSION
 from quorate.registry.state.transactions.policies import ModelJournal, PlainJournal
 from quorate.registry.state.transactions.way import running_way
 
-from .conversion import CHECKPOINTERS, Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
+from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
 from .kept_replies import KeptReplies, KeyedCaller
 
 
@@ -255,8 +255,6 @@ class DurableRuntime(Runtime):
                 f'{self._kind.__qualname__} has own_checkpoints = "formerly", so take_over may never get this checkpoint, and '
                 "nothing was stored. Use self.state, or set own_checkpoints = True"
             )
-        if state is not None:
-            CHECKPOINTERS.add(self._kind)
         if self.journal is None:
             await store(state)
             return

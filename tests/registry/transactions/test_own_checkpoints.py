@@ -6,7 +6,6 @@ import pytest
 
 import quorate
 from quorate.consensus import Delete, Put
-from quorate.registry.objects.durable.conversion import CHECKPOINTERS
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.state.stores.records import SETTING
 
@@ -94,13 +93,13 @@ async def test_a_checkpoint_of_0_3_is_not_added_to_a_model_again(bench, later):
 
 
 @pytest.mark.parametrize("has_content", [False, True])
-@on_bench(Adds)
+@on_bench(Keeper)
 async def test_an_own_checkpoint_of_0_4_is_passed_in_a_cluster_that_began_with_0_3(bench, has_content):
     await bench.node.store.txn([], [Delete(RELEASES)])
     await bench.do(add if has_content else lambda self: None, key="k")
     await bench.do(lambda self: quorate.Singleton.checkpoint(self, 10))
-    await bench.ref.call(Adds.stop)
-    assert await bench.do(lambda self: self.state.cents) == 10 + has_content
+    await bench.ref.call(Keeper.stop)
+    assert await bench.do(lambda self: self.got) == 10
 
 
 @on_bench(Keeper)
@@ -109,14 +108,6 @@ async def test_an_own_checkpoint_of_0_4_outlasts_the_first_change_of_the_state(b
     assert await after_a_restart(bench) == 10
     await bench.do(add)
     assert await after_a_restart(bench) == 10
-
-
-@on_bench(Adds)
-async def test_copying_an_own_checkpoint_at_each_start_warns(bench, caplog):
-    await bench.do(lambda self: self.checkpoint(1))
-    await bench.ref.call(Adds.stop)
-    assert await bench.do(lambda self: self.state.cents) == 1
-    assert 'own_checkpoints = "formerly"' in caplog.text and "[advice]" in caplog.text
 
 
 async def restarted(bench):
@@ -148,19 +139,17 @@ copiers = pytest.mark.parametrize("kind", [Copies, CopiesAndCommits, CopiesWitho
 @copiers
 @pytest.mark.parametrize("stored", [None, 7, 100])
 @on_bench()
-async def test_a_start_that_may_copy_a_former_checkpoint_gives_a_notice_with_its_cure(
-    bench, kind, stored, monkeypatch, caplog
+async def test_a_start_that_would_copy_a_checkpoint_over_later_changes_is_refused(
+    bench, kind, stored, monkeypatch
 ):
-    await bench.do(lambda self: self.take_over(stored))
     await bench.do(lambda self: self.checkpoint(100))
-    CHECKPOINTERS.discard(kind)  # as after a deploy
+    await bench.do(lambda self: self.take_over(stored))
     await bench.do(add)
-    assert await restarted(bench) == await restarted(bench) == {"cents": 100}
-    assert '"formerly" if the class makes none now, or True if it still does [notice]' in caplog.text
-    await bench.do(add)
+    with pytest.raises(quorate.CallError, match=r'own_checkpoints = True .* "formerly"'):
+        await restarted(bench)
     monkeypatch.setattr(kind, "own_checkpoints", "formerly")
     await asyncio.sleep(5)
-    assert await restarted(bench) == {"cents": 101}
+    assert await restarted(bench) == {"cents": (stored or 0) + 1}
 
 
 @copiers
@@ -175,8 +164,12 @@ async def test_a_class_that_no_longer_makes_checkpoints_gets_its_last_one_once(b
         await bench.do(lambda self: self.checkpoint(5))
 
 
+class Rewinds(Copies):
+    own_checkpoints = True
+
+
 @pytest.mark.parametrize("cents", [100, 200])
-@on_bench(Copies)
+@on_bench(Rewinds)
 async def test_a_new_checkpoint_may_overwrite_the_state(bench, cents):
     await bench.do(lambda self: self.checkpoint(100))
     await restarted(bench)
@@ -186,6 +179,8 @@ async def test_a_new_checkpoint_may_overwrite_the_state(bench, cents):
 
 
 class CountsAndResets(Typed):
+    own_checkpoints = True
+
     def take_over(self, state):
         self.state.cents += 1
         self.state.tags = ["idle"]
@@ -200,6 +195,8 @@ async def test_take_over_may_make_other_changes_at_each_start(bench):
 
 
 class Resets(Typed):
+    own_checkpoints = True
+
     def take_over(self, state):
         self.state.cents = 3
 
@@ -212,13 +209,6 @@ async def test_a_value_that_take_over_also_sets_without_a_checkpoint_is_no_copy(
     for _ in range(3):
         await bench.do(add)
         assert await restarted(bench) == {"cents": 3}
-
-
-@on_bench(Copies)
-async def test_the_record_of_a_copy_keeps_its_format(bench):
-    await bench.do(lambda self: self.checkpoint(100))
-    await restarted(bench)
-    assert bench.database.written[-1][b"\0copied1"].hex() == "0df333348bb2c4f0605e010b6706f5bb"
 
 
 def test_the_setting_is_checked():
