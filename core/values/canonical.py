@@ -9,20 +9,16 @@ from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import cache
 from hashlib import blake2b
 from typing import Any
 from zoneinfo import ZoneInfo
 
 from quorate.core.errors import EncodeError
-from quorate.core.runtime.safe_logger import SafeLogger
 
 from .changed_fields import former_names, stands_for_value
 from .codec import DEPTH_LIMIT, Code, Codec
 from .codec.extensions import datetime_from_text, isoformat, without_zone_name
 from .message_types import field_names_of, is_model
-
-log = SafeLogger("quorate.registry")
 
 _PLAIN = frozenset({str, int, bool, bytes, type(None)})
 
@@ -46,8 +42,8 @@ def canonical(value: object) -> bytes:
     """Encode a name for use as a key. Equal values give equal bytes, in every process and release.
 
     Dicts and sets are sorted by the bytes of their keys, and -0.0 becomes 0.0. Values of different types are
-    different names: 1, 1.0 and True, or ("a", 1) and ["a", 1]. A frozendict keeps its order. `Codec.decode` decodes the
-    result. Raises `EncodeError` for NaN, `Decimal`, `time`, `ZoneInfo` and types that have to be exported, and `TooLarge`.
+    different names: 1, 1.0 and True, or ("a", 1) and ["a", 1]. `Codec.decode` decodes the result. Raises `TooLarge`, and
+    `EncodeError` for NaN, `Decimal`, `time`, `ZoneInfo`, an unsorted frozendict and types that have to be exported.
     """
     return _CANONICAL.encode(_ordered(value, 0), "name")
 
@@ -124,14 +120,15 @@ def _ordered(value: Any, depth: int) -> Any:
         return dict(sorted(pairs, key=lambda pair: _CANONICAL.encode(pair[0], "name")))
     if kind is list or kind is tuple or kind is set or kind is frozenset:
         return kind(_ordered(part, depth + 1) for part in value)
-    if kind is frozendict:  # it is not sorted, because stored names have its order
-        _advise_of_frozendict()
+    if kind is frozendict:
+        _require_sorted(value, depth)
     return value
 
 
-@cache
-def _advise_of_frozendict() -> None:
-    log.warning(
-        "a name or a key contains a frozendict. Its order counts, so an equal one in another order is another name, with "
-        "another owner and state. It also comes back as a dict. Use a tuple for new names. This is logged once [advice]"
-    )
+def _require_sorted(value: Any, depth: int) -> None:
+    """Sorting it instead would give a stored name another state. Raises `EncodeError`."""
+    if _CANONICAL.encode(value, "name") != _CANONICAL.encode(_ordered(dict(value), depth), "name"):
+        raise EncodeError(
+            "the order of a frozendict would count, so an equal one could be another name. Use a dict, or a tuple",
+            "name",
+        )

@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 import sys
 import weakref
 from collections import deque
@@ -15,7 +14,7 @@ import pydantic
 import pytest
 
 import quorate
-from quorate.core import Codec, DecodeError, EncodeError, Exports
+from quorate.core import Codec, DecodeError, EncodeError, Exports, canonical
 
 ONE = frozendict(b=1, a=2)
 
@@ -95,14 +94,14 @@ def test_large_frozen_keys_with_one_hash_are_refused():
         Codec().decode(Codec().encode(dict.fromkeys(keys)))
 
 
-def test_a_name_keeps_its_released_bytes_and_gets_advice():
-    code = (
-        "import logging; logging.basicConfig(); from quorate.core import canonical\n"
-        "for _ in range(2): print(canonical(frozendict(b=1, a=2)).hex())"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["82a16201a16102"] * 2
-    assert done.stderr.count("Its order counts") == 1
+def test_a_name_is_that_of_the_equal_dict():
+    assert canonical(frozendict(a=2, b=1)) == canonical(dict(ONE)) == bytes.fromhex("82a16102a16201")
+
+
+@pytest.mark.parametrize("name", [ONE, (1, ONE), frozenset({ONE}), frozendict(a=dict(ONE))])
+def test_a_name_that_would_depend_on_its_order_is_refused(name):
+    with pytest.raises(EncodeError, match="Use a dict"):
+        canonical(name)
 
 
 def test_large_bytes_in_a_frozendict_are_attached():
