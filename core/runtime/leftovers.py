@@ -5,8 +5,7 @@ they belong to a library (`libraries.py`). Whatever it cannot compare counts as 
 A library may call further code of the application, such as the receiver of a signal. So the values in all the application's modules are
 compared too, as far as that is possible.
 
-Of the loaded libraries, it compares the modules' variables, but not the content of their values. A private variable is often a cache,
-which is not worth a process. So its change is only reported (`lost`).
+Of the loaded libraries, it compares the modules' variables, but not the content of their values.
 """
 
 import gc
@@ -95,22 +94,17 @@ class Leftovers:
         for (name, old), (other, new) in zip_longest(self._before, self._reached(), fillvalue=("", self)):
             if old is not new and not (type(old) is type(new) is int and old == new):
                 return f"changes {name or other}"
-        if public := self._assigned(private=False):
-            return f"changes {public}"
+        if variable := self._assigned():
+            return f"changes {variable}"
         return self.unseen
 
-    def lost(self) -> str:
-        """A private variable of a library that a run has set, or ""."""
-        return self._assigned(private=True)
-
-    def _assigned(self, *, private: bool) -> str:
+    def _assigned(self) -> str:
         """New variables do not count, because lazy imports make those."""
         for module, now, before in self._libraries:
             if all(map(is_, before.values(), now.values(), strict=False)):
                 continue
             for name, old in before.items():
-                changed = name.startswith("_") == private and now.get(name) is not old
-                if changed and not _is_cache(f"{module}.{name}", now.get(name)):
+                if now.get(name) is not old and not _is_cache(f"{module}.{name}", now.get(name)):
                     return f"{module}.{name}"
         return ""
 

@@ -52,17 +52,25 @@ def _script_frame() -> FrameType | None:
 
 
 class Origin(NamedTuple):
-    """When a function was declared: during the import of which outermost module, and at which line of the main script."""
+    """When a function was declared: during the import of which outermost module, and at which line of the main script.
+
+    `values` are the numbers, flags and texts among the globals of its own module at that time.
+    """
 
     importer: str
     line: int
+    values: dict[str, object]
 
     @classmethod
     def here(cls) -> "Origin":
-        names = [str(one.f_globals.get("__name__")) for one in _module_frames(threading.get_ident())]
+        scopes = [one.f_globals for one in _module_frames(threading.get_ident())]
+        names = [str(one.get("__name__")) for one in scopes]
+        own = scopes[-1].copy() if scopes else {}
         script = _script_frame()
         return cls(
-            next((one for one in names if one not in MAIN), ""), 0 if script is None else script.f_lineno
+            next((one for one in names if one not in MAIN), ""),
+            0 if script is None else script.f_lineno,
+            {name: value for name, value in own.items() if type(value) in (bool, int, float, str, bytes)},
         )
 
 

@@ -19,16 +19,20 @@ CHARACTERS = 1000  # of one string
 
 
 class ReadGlobals:
-    """The globals that a function reads."""
+    """The globals that a function reads. `assigned` are those that it also sets."""
 
     def __init__(self, function: Callable[..., object]) -> None:
         self._places: dict[str, tuple[dict[str, Any], str]] = {}
+        self.assigned: set[str] = set()
         function = inspect.unwrap(function)
         if not isinstance(function, FunctionType):
             return
         scope, codes = function.__globals__, [function.__code__]
         for code in islice(codes, FUNCTIONS):  # the list grows meanwhile
             codes.extend(one for one in code.co_consts if isinstance(one, CodeType))
+            self.assigned.update(
+                one.argval for one in dis.get_instructions(code) if one.opname == "STORE_GLOBAL"
+            )
             for name, attribute in _reads(code):
                 value: Any = scope.get(name)
                 self._places[name] = scope, name
@@ -44,7 +48,7 @@ class ReadGlobals:
     def digests(self) -> dict[str, bytes]:
         """Of the present values, by name. A lazy import has none until it is used."""
         return {
-            name: _digest(scope.get(key))
+            name: digest_of(scope.get(key))
             for name, (scope, key) in self._places.items()
             if key in scope and not key.startswith("__") and type(scope[key]) is not LazyImportType
         }
@@ -58,7 +62,7 @@ def _reads(code: CodeType) -> Iterator[tuple[str, str | None]]:
             yield one.argval, following.argval if following.opname == "LOAD_ATTR" else None
 
 
-def _digest(value: object) -> bytes:
+def digest_of(value: object) -> bytes:
     return hashlib.sha256(_text(value, PARTS).encode()).digest()
 
 

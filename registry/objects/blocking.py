@@ -28,8 +28,7 @@ from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.leftovers import Leftovers
 from quorate.core.runtime.ports import Child
 from quorate.core.runtime.program import Location, Origin, attribute, end_call, in_child, require_result
-from quorate.core.runtime.read_globals import ReadGlobals
-from quorate.core.runtime.safe_logger import LOSS
+from quorate.core.runtime.read_globals import ReadGlobals, digest_of
 from quorate.core.runtime.template import Fork, ForkParent, Template, Use, serve
 from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
@@ -102,7 +101,6 @@ class Worker:
         self._child: Child | None = None
         self._use: Use | None = None
         self._left = ""  # what the last run has left in its fork
-        self._lost = ""  # the variable of a library that it has set there
         self._told = False
         self._globals = ReadGlobals(function)
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
@@ -118,8 +116,8 @@ class Worker:
             self._use.stop()
         if child is None or not child.running:
             child = self._child = await self._start(location, frequent=frequent)
-        else:
-            self._compare_globals()
+        elif (outdated := self._compare_globals()) is not None:
+            raise outdated
         dev = isinstance(self._node.runtime.clock, DebugClock)
         run = Run(location, encode_name(server.name), server.fence, host.last_save().data, at, dev)
         serving = host.children().task(self._serve(child, run))
@@ -145,15 +143,6 @@ class Worker:
     def _is_needed(self, child: Child, location: Location) -> bool:
         """Whether the child of a frequent job has to stay for the next run."""
         if isinstance(child, Fork) and not self._left:
-            if self._lost and self._lost not in self._warned:
-                self._warned.add(self._lost)
-                log_about(self._node, self._server.name, self._server.fence).warning(
-                    "a run of the job %s has set %s, which is gone in the next run, because each run is a new fork. "
-                    "If later runs need that, set it at import, or in each run [advice]",
-                    self._server.name,
-                    self._lost,
-                    extra=LOSS,
-                )
             return False
         why = f"it {self._left}" if self._left else self._node.lowlevel.templates.refusal(location)
         if why and not self._told and self._node.runtime.start_child is None:
@@ -208,7 +197,8 @@ class Worker:
         message = await child.exchange(run)
         if message is not None and message[0] == LOADED:
             self._loaded = message[1]
-            self._compare_globals()
+            if (outdated := self._compare_globals()) is not None:
+                return outdated
             message = await child.exchange([])
         while message is not None and message[0] in (CHECKPOINT, DEBUGGED):
             self.debugged |= message[0] == DEBUGGED
@@ -226,12 +216,22 @@ class Worker:
             return error
         if message[0] == TERMINATED:
             return Interrupted(f"{who} has received SIGTERM")
-        self._left, self._lost = "".join(message[1:2]), "".join(message[2:])
+        self._left = "".join(message[1:2])
         return None
 
-    def _compare_globals(self) -> None:
+    def _compare_globals(self) -> ChildFailed | None:
+        """Returns an error if the child has a value that the node has replaced. Other differences may be caches, or times of import."""
         for name, digest in self._globals.digests().items():
-            if self._loaded.get(name, digest) != digest and name not in self._warned:
+            if self._loaded.get(name, digest) == digest:
+                continue
+            is_setting = name in self._origin.values and name not in self._globals.assigned
+            if is_setting and self._loaded[name] == digest_of(self._origin.values[name]):
+                return ChildFailed(
+                    f"{self._function.__qualname__} has not run, because it would read an outdated {name}. Its child process "
+                    "imports the module again, and does not see what is set under a `__main__` guard or later. Set it at "
+                    "import, or use os.environ"
+                )
+            if name not in self._warned:
                 self._warned.add(name)
                 log_about(self._node, self._server.name, self._server.fence).warning(
                     "%s reads %s, which has another value in its child process. The child imports the module again, and "
@@ -239,6 +239,7 @@ class Worker:
                     self._function.__qualname__,
                     name,
                 )
+        return None
 
     async def _checkpoint(self, data: bytes) -> list[str]:
         try:
@@ -264,8 +265,8 @@ class Own:
     `state` is the last checkpoint, of this owner or an earlier one; None if there is none.
 
     The function's process has the node's environment, directory, `sys.path` and `sys.argv`. Of a script's statements after
-    the start of the node, it runs only imports, definitions and constants. The node warns if a small global that the
-    function reads differs there, but does not notice changes inside objects. To call objects through the result of
+    the start of the node, it runs only imports, definitions and constants. A run fails if it would read a number, flag
+    or text of its module that the node has replaced. Other small globals that differ get a warning; objects are not compared. To call objects through the result of
     `quorate.start`, assign that result outside of a `__main__` guard.
 
     A job whose runs are at most a minute apart is imported once, and each run is a fork of that import. If a run may have
@@ -312,7 +313,7 @@ def main(parent: ToParent | None = None) -> None:
             _call(function, run, parent)
             if parent.terminated:  # it has caught the exception, so it may not have finished
                 raise SystemExit
-            parent.send([RETURNED] if leftovers is None else [RETURNED, leftovers.found(), leftovers.lost()])
+            parent.send([RETURNED] if leftovers is None else [RETURNED, leftovers.found()])
             run = Run(*parent.receive())
     except BaseException as error:  # noqa: BLE001 -- whatever the user's function raises
         # The node's SIGTERM follows, and must not interrupt the program's exit handlers.

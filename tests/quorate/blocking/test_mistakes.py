@@ -10,9 +10,10 @@ pytestmark = pytest.mark.long
 
 START = 'quorate.start(exports=[job], store=__import__("pathlib").Path.cwd() / "quorate.db", preset="wan")'
 GLOBALS = f"""
-    import quorate, config
+    import quorate, config, os
     from tools import *
-    DRY, POOL, LATE, UNREAD, RUNS, SAME = False, None, 0, 0, 0, [set("abcdef"), object(), "x" * 100_000]
+    POOL, LATE, UNREAD, RUNS, SAME = None, 0, 0, 0, [set("abcdef"), object(), "x" * 100_000]
+    PID = os.getpid()
 
     def helper():
         return [POOL for _ in SAME], config.OPTIONS, __name__
@@ -21,10 +22,10 @@ GLOBALS = f"""
     def job():
         global RUNS
         RUNS += 1
-        say("run", RUNS, DRY, LATE, len(helper()))
+        say("run", RUNS, PID, LATE, len(helper()))
 
     if __name__ == "__main__":
-        DRY, POOL, UNREAD, config.OPTIONS["token"] = True, object(), 1, "hunter2"
+        RUNS, POOL, UNREAD, config.OPTIONS["token"] = 7, object(), 1, "hunter2"
         cluster = {START}
         wait("late")
         LATE = 1
@@ -36,11 +37,33 @@ def test_globals_that_differ_in_the_child_are_named_without_their_values(program
     programs.write(script=GLOBALS, config="OPTIONS = {}")
     script = programs.start("script.py")
     script.says("run 3")
-    assert "job reads DRY" in script.output()
+    assert "job reads POOL" in script.output()
     (programs.folder / "late").touch()
-    script.says("job reads LATE")
-    assert set(re.findall(r"job reads (\S+),", script.output())) == {"DRY", "POOL", "config.OPTIONS", "LATE"}
+    script.says("job has not run, because it would read an outdated LATE")
+    assert set(re.findall(r"job reads (\S+),", script.output())) == {"PID", "POOL", "RUNS", "config.OPTIONS"}
     assert "hunter2" not in script.output()
+
+
+DRY_RUN = f"""
+    import quorate
+    from tools import *
+    DRY = False
+
+    @quorate.every(0.1)
+    def job():
+        say("pays nothing" if DRY else "pays the money")
+
+    if __name__ == "__main__":
+        DRY = True
+        {START}.wait()
+"""
+
+
+def test_a_job_does_not_run_with_a_setting_that_the_script_has_replaced(programs: Programs) -> None:
+    programs.write(script=DRY_RUN)
+    script = programs.start("script.py")
+    script.says("outdated DRY.* Set it at import")
+    assert "pays the money" not in script.output()
 
 
 @pytest.mark.parametrize("end", ["", ".stop()", ".wait(0)"])

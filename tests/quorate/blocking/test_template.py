@@ -86,18 +86,19 @@ def test_jobs_share_one_import_and_hold_no_process_between_their_runs(programs):
     left = family(node)
     node.terminate()
     assert node.wait(90) == 0 and not any(one.is_running() for one in left)
-    assert not re.search("Traceback|keeps its process|is a new fork", node.output())
+    assert not re.search("Traceback|keeps its process", node.output())
 
 
-def test_a_setting_that_ends_with_its_fork_is_logged_with_the_cure(programs):
+def test_a_setting_of_a_library_lasts_to_the_next_run(programs):
     job = """
     import gettext
     @quorate.every(1.1)
     def job():
+        print("finds", gettext.textdomain(), flush=True)
         gettext.textdomain("shop")
     """
     programs.write(main=MAIN, app=HEAD + job)
-    programs.start("main.py", "app").says("has set gettext._current_domain, .* set it at import")
+    programs.start("main.py", "app").says("finds shop")
 
 
 def test_a_sigterm_from_elsewhere_is_logged_with_the_way_to_end_a_job(programs):
