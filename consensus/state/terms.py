@@ -9,7 +9,8 @@ from math import inf
 from quorate.consensus.store import Terms
 
 _MARK = b"terms\1"  # with the version
-_FIELDS = struct.Struct(">d?")
+_FIELDS = struct.Struct(">d??")
+_FIRST_FIELDS = struct.Struct(">d?")  # those of release 0.7.0
 _UNIQUE_BYTES = 16  # as many as the id of a data directory has, so these are never taken for one
 
 
@@ -19,7 +20,9 @@ def pack_terms(terms: Terms, nonce: bytes) -> bytes:
 
 def terms_in(dir_id: bytes) -> Terms | None:
     """A later version may add fields."""
-    if not dir_id.startswith(_MARK) or len(dir_id) < len(_MARK) + _FIELDS.size + _UNIQUE_BYTES:
+    fields = dir_id[len(_MARK) : -_UNIQUE_BYTES]
+    if not dir_id.startswith(_MARK) or len(fields) < _FIRST_FIELDS.size:
         return None
-    terms = Terms(*_FIELDS.unpack_from(dir_id, len(_MARK)))
+    layout = _FIRST_FIELDS if len(fields) < _FIELDS.size else _FIELDS
+    terms = Terms(*layout.unpack_from(fields))
     return terms if 0.0 <= terms.grace_s < inf else None

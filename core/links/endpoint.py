@@ -45,7 +45,7 @@ class Endpoint:
     runtime: Runtime
     name: str
     creation: int
-    cookie: Keys
+    cookie: Callable[[], Keys]  # for the next connection
     config: LinkConfig
     features: frozenset[str] = frozenset()
     cluster: bytes = b""  # see `Ident`
@@ -132,7 +132,7 @@ class Endpoint:
         handshake = AcceptorHandshake(
             nonce=self.runtime.entropy.token(NONCE_BYTES),
             ident=self.ident(),
-            cookie=self.cookie,
+            cookie=self.cookie(),
             deadline=self.runtime.clock.monotonic() + self.config.handshake_s,
             reflected=self._reflected,
         )
@@ -143,7 +143,7 @@ class Endpoint:
         hello = Hello(role, lane, self.runtime.entropy.token(NONCE_BYTES))
         self._nonces[hello.nonce] = False
         deadline = self.runtime.clock.monotonic() + self.config.handshake_s
-        return self._connection(DialerHandshake(hello=hello, cookie=self.cookie, deadline=deadline), owner)
+        return self._connection(DialerHandshake(hello=hello, cookie=self.cookie(), deadline=deadline), owner)
 
     def forget_dial(self, connection: Connection) -> None:
         assert isinstance(connection.handshake, DialerHandshake)

@@ -16,7 +16,7 @@ from contextvars import copy_context
 from dataclasses import replace
 from typing import Protocol
 
-from quorate.core.authentication.cookie import Cookie, keys_of, random_cookie
+from quorate.core.authentication.cookie import Cookie, Keys, keys_of, random_cookie
 from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
 from quorate.core.authentication.tls import TLS
@@ -132,11 +132,12 @@ class Links:
     ) -> None:
         self._listens = listens
         self._name = NodeName.parse(name, own=True)
+        keys = keys_of(random_cookie(runtime.entropy) if cookie is None else cookie)
         self._endpoint = Endpoint(
             runtime=runtime,
             name=name,
             creation=creation,
-            cookie=keys_of(random_cookie(runtime.entropy) if cookie is None else cookie),
+            cookie=lambda: keys,
             awaits_cookie=cookie is None,
             config=config or LinkConfig(),
             features=features,
@@ -208,10 +209,10 @@ class Links:
                 self._discover(self._discovery), name="quorate discovery", context=copy_context()
             )
 
-    def set_cookie(self, cookie: Cookie) -> None:
-        """Use this cookie for new connections."""
+    def set_cookie(self, keys: Callable[[], Keys]) -> None:
+        """Ask this function for the cookie of each new connection."""
         awaited, self._endpoint.awaits_cookie = self._endpoint.awaits_cookie, False
-        self._endpoint.cookie = keys_of(cookie)
+        self._endpoint.cookie = keys
         if awaited and self._timer is not None and not self._stopping:
             self._dialing.start()
 

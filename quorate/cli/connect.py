@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
+from quorate.consensus.engines.sql.port import HasCookieFile
 from quorate.core import AdminClient, ConfigError, LinkError, RemoteError, sleep
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie
 from quorate.core.runtime.real import real_runtime
@@ -204,14 +205,18 @@ def _node_variable() -> str:
 
 
 async def cookie_of(access: Access) -> Cookie:
-    """The cookie that is given, else the one in the database, else the user's. Raises `ConfigError`, `DatabaseProblem`."""
+    """The cookie that is given, else those of the database, else the user's. Raises `ConfigError`, `DatabaseProblem`."""
     database = access.database()
     if database is None or access.cookie_file is not None or COOKIE_VARIABLE in os.environ:
         return access.cookie()
     from quorate.consensus.engines.sql.copying import identity_of  # slow to import
 
     try:
-        return (await identity_of(database, real_runtime().clock)).cookie
+        runtime = real_runtime()
+        stored = (await identity_of(database, runtime.clock)).cookie  # the node may be of release 0.7.0
+        if isinstance(database, HasCookieFile):
+            return [database.private_cookie(runtime.entropy), stored]
+        return stored
     finally:
         await database.close()
 

@@ -81,7 +81,7 @@ def test_a_voter_keeps_its_data_on_an_open_volume_of_root(folder, voter):
 def test_root_creates_all_files_of_sqlite_for_the_owner_of_the_folder(folder):
     with quorate.start(store=f"sqlite://{folder}/q.db") as cluster:
         cluster.ready()
-        assert [one.stat().st_uid for one in folder.rglob("*")] == [USER] * 5
+        assert [one.stat().st_uid for one in folder.rglob("*")] == [USER] * 6
     assert count(folder, SQLITE) == "1"
 
 

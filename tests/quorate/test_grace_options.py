@@ -92,7 +92,7 @@ def test_start_passes_them_on(tmp_path):
 
     with quorate.start(store=url, topology="none", owns=True, **GRACE) as started:
         started.ready()
-        assert run(terms()) == (120, True)
+        assert run(terms())[:2] == (120, True)
 
 
 DJANGO = """
@@ -114,7 +114,7 @@ quorate.run(terms())
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "text"),
-    [(GRACE, "Terms(grace_s=120.0, lossless=True)"), ({"grace_s": "120"}, "grace_s must be a number")],
+    [(GRACE, "Terms(grace_s=120.0, lossless=True,"), ({"grace_s": "120"}, "grace_s must be a number")],
 )
 def test_django_takes_them_from_its_settings(options, text, tmp_path):
     command = [sys.executable, "-c", DJANGO % options]

@@ -407,25 +407,3 @@ def test_a_missing_table_of_states_is_not_made_again(tmp_path):
                 await user.ledger.check(node)
 
     run(main())
-
-
-@pytest.mark.parametrize(
-    ("mode", "cookie", "warns"),
-    [
-        (0o644, None, True),
-        (0o640, None, True),
-        (0o660, None, False),
-        (0o600, None, False),
-        (0o644, COOKIE, False),
-    ],
-)
-def test_a_stored_cookie_that_others_can_read_is_reported(mode, cookie, warns, tmp_path, caplog, monkeypatch):
-    monkeypatch.delenv("QUORATE_COOKIE", raising=False)
-    (file := tmp_path / "app.db").touch()
-    file.chmod(mode)
-
-    async def main():
-        async with running(store=f"sqlite://{file}", cookie=cookie):
-            assert (f"chmod 600 {file} {file}-wal" in caplog.text) == warns
-
-    run(main())

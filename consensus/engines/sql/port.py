@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from quorate.consensus.errors import StoreError
 from quorate.consensus.lock_files import LockFiles
 from quorate.consensus.store import SessionInfo
+from quorate.core import Entropy
 
 FORMAT = 1
 COPY_MARK = b"copy\0\0"  # begins the id of a cluster that is a copy. It is complete once it has a snapshot
@@ -52,7 +53,7 @@ class DatabaseProblem(StoreError, OSError):
 
 
 class Identity(NamedTuple):
-    """What the first node has made for its cluster."""
+    """What the first node has made for its cluster. The stored `cookie` is for nodes of release 0.7.0 and earlier."""
 
     cluster: bytes
     cookie: str
@@ -94,12 +95,11 @@ class View(NamedTuple):
 
 
 @runtime_checkable
-class KnowsReaders(Protocol):
-    """A `LogDatabase` that can tell whether others can read the cookie."""
+class HasCookieFile(Protocol):
+    """A `LogDatabase` on one machine, whose nodes share a file beside it."""
 
-    @property
-    def cookie_exposure(self) -> str:
-        """After `open`: who else can read it, and the cure, as sentences for the log; or ""."""
+    def private_cookie(self, entropy: Entropy) -> bytes:
+        """After `open`: the cookie in that file, which is created on first use. Raises `CookieError`."""
         ...
 
 

@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Any
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.lock_files import HAS_LOCKS, NAME_BYTES, LockFiles
 from quorate.consensus.store import SessionInfo
+from quorate.core import Entropy
 
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
 from .sqlite_connection import RESTART, SqliteConnection
-from .sqlite_place import warn_of_reloader, why_not_local, why_not_private
+from .sqlite_cookie import cookie_beside
+from .sqlite_place import warn_of_reloader, why_not_local
 from .state_tables import COLUMN, NAMES, StateTables
 
 if TYPE_CHECKING:
@@ -69,7 +71,6 @@ class SqliteLog:
         )
         self._signs = SqliteConnection(self._path, synced=False, prepare=self._require_file)
         self.state_tables = StateTables()
-        self.cookie_exposure = ""
         self._founds = False
         self._changed: Callable[[], object] | None = None
         self._last = 0  # the row that this node has heard of
@@ -95,13 +96,15 @@ class SqliteLog:
                     f"it has format {version}, but this version of quorate reads {FORMAT}: upgrade it",
                     lasting=True,
                 )
-            self.cookie_exposure = why_not_private(self._path)
             found, has_column = Identity(cluster, cookie), bool(database.execute(HAS_COLUMN).fetchall())
             self.state_tables.opened(self.where, has_column=has_column, is_founder=found == proposed)
             return found
 
         self._founds = proposed is not None
         return await self._log.run(work)
+
+    def private_cookie(self, entropy: Entropy) -> bytes:
+        return cookie_beside(self._path, entropy)
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()

@@ -1,9 +1,8 @@
-"""Judges the place of an SQLite file: its file system, its other names, and who else can read or watch it."""
+"""Judges the place of an SQLite file: its file system, its other names, and who watches it."""
 
 import logging
 import os
 import shlex
-import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -49,17 +48,6 @@ def why_not_local(path: Path) -> str:
         f"it is on a network file system ({kind}), where SQLite's locks do not work. Use a local disk, or PostgreSQL for "
         "several machines"
     )
-
-
-def why_not_private(path: Path) -> str:
-    """Who else can read the file, with the cure; or "". A group that may also write it has been chosen to run nodes."""
-    exposed = []
-    for name in (str(path), f"{path}-wal") if sys.platform != "win32" else ():  # Windows has no such bits
-        with suppress(OSError):
-            mode = os.stat(name).st_mode
-            if mode & stat.S_IROTH or (mode & stat.S_IRGRP and not mode & stat.S_IWGRP):
-                exposed.append(name)
-    return f"other users can read the file. Run `chmod 600 {shlex.join(exposed)}`" if exposed else ""
 
 
 def warn_of_reloader(path: Path) -> None:
