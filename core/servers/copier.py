@@ -12,7 +12,7 @@ from .screens import Answer
 
 
 class Copier(Follower, Protocol):
-    """See `ProcessControl.copier`. It follows the steps of each message that is not reentrant. None of the methods raises."""
+    """See `ProcessControl.copier`. It follows the steps of each message that is not reentrant, and no message begins in its `pause`. None of the methods raises."""
 
     has_work: bool
     """Whether other code than a message may have changed the state since the last copy."""

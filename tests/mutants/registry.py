@@ -468,7 +468,7 @@ MUTANTS = (
     Mutant(
         "a copy that replaces the state of a checkpoint",
         "singletons/shards/copy.py",
-        "if (is_whole or self._is_harmless) and not (self.is_held and self._stays_held()):",
+        "if (is_whole or self._is_harmless) and not self._checkpoints:",
         "if is_whole or self._is_harmless:",
         first="../explore/test_copy_world.py::test_a_copy_keeps_its_rules[saves]",
     ),

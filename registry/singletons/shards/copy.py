@@ -13,7 +13,8 @@ copies are taken as if it had not begun.
 
 Invariants:
 
-* No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, or until its caller can have assigned that state.
+* No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, whose caller may assign that state afterwards.
+  Messages then pause until the caller has gone on, because they would have the old memory copied.
 * A checkpoint takes its place among the copies when it is called. Only its waiting is left to the code that awaits it.
 * One write is under way at a time, and has the latest copy. So an older state never replaces a newer one.
 * While a merged state is being saved, the copy is the saved one. So a stop then leaves nothing, and two owners never have the same merge.
@@ -37,6 +38,7 @@ from quorate.core import (
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.crash_report import crash
+from quorate.core.scheduling.pause import Pause
 from quorate.core.servers.screens import Answer, detached
 from quorate.core.values.text import exception_parts
 from quorate.registry.description import description_of
@@ -90,7 +92,6 @@ class Copy:
 
     __slots__ = (
         "_attempts",
-        "_awaiter",
         "_before_step",
         "_checkpoints",
         "_control",
@@ -109,9 +110,7 @@ class Copy:
         "_lock",
         "_one",
         "_replies_wait",
-        "_returning",
         "_tasks",
-        "_unassigned",
         "_uncopied",
         "_unsaved",
         "_writer",
@@ -123,6 +122,7 @@ class Copy:
         "is_reconciling",
         "is_stale",
         "last_merge",
+        "pause",
     )
 
     def __init__(self, one: Original, lease: Lease, control: ProcessControl, saved: bytes) -> None:
@@ -140,7 +140,8 @@ class Copy:
         self._is_halfway = False  # it is known to have changed the state
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
-        self.is_held = False  # by a given state, from its checkpoint until the caller has gone on
+        self.is_held = False  # by the write of a given state
+        self.pause: Pause | None = None  # for `CALLER_TURNS` after that write
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
         self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
@@ -153,9 +154,6 @@ class Copy:
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
         self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
-        self._returning: object = None  # the last of them to end, for at most `CALLER_TURNS`
-        self._unassigned: bytes | None = None  # the memory at that end, unless a message has run since
-        self._awaiter: asyncio.Task[Any] | None = None  # has its result, which it may pass on by ending
         self._attempts = 0  # checkpoints of the present state that need the lock
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
@@ -174,15 +172,14 @@ class Copy:
     @property
     def is_busy(self) -> bool:
         """Whether an answer waits, or a write is under way."""
-        return bool(self._uncopied or self._unsaved) or self.is_held or self._writer is not None
+        return bool(self._uncopied or self._unsaved or self._checkpoints) or self._writer is not None
 
     # For the cell
 
     def before_message(self) -> None:
         if self.is_spoilt:
             return
-        if self._stays_held() or (self.is_merging and not self.is_reconciling):
-            self._unassigned = None
+        if self._checkpoints or (self.is_merging and not self.is_reconciling):
             self._follow(self._peek())
         else:
             self._try_to_take()
@@ -196,14 +193,14 @@ class Copy:
         before, self._before_step = self._before_step, None
         if before is None or self.is_spoilt or self.is_over:
             return
-        if not (self.has_work or self.is_held or (self.is_reconciling and self._works())):
+        if not (self.has_work or self._checkpoints or (self.is_reconciling and self._works())):
             return
         self._is_halfway = self._peek() != before
         if not self._is_halfway and self._count_tasks() <= self._tasks:
             self._is_harmless = True
             if self._uncopied:
                 self.renew(False)
-        elif self.is_reconciling and self.is_held:
+        elif self.is_reconciling and self._checkpoints:
             self.spoil()  # the caller of that checkpoint may assign a state that lacks the merge
 
     def before_exit(self) -> None:
@@ -217,7 +214,7 @@ class Copy:
         if self._every_s is not None and not is_wanted:
             self._mark_stale()
             return True
-        if (is_whole or self._is_harmless) and not (self.is_held and self._stays_held()):
+        if (is_whole or self._is_harmless) and not self._checkpoints:
             if not self._try_to_take():
                 return False
             self._is_wanted = False
@@ -515,7 +512,6 @@ class Copy:
         """Wait until the given states so far are written, and their callers have gone on."""
         if self._checkpoints:
             await asyncio.wait(self._checkpoints)
-        if self.is_held:
             for _ in range(CALLER_TURNS):
                 await asyncio.sleep(0)
 
@@ -525,7 +521,7 @@ class Copy:
         if self.is_over:
             return None
         is_whole = self._control.cell.has_whole_state()
-        if self._may_copy(is_whole=is_whole) and not self._stays_held():
+        if self._may_copy(is_whole=is_whole) and not self._checkpoints:
             self._take()
             return None
         if self._is_unchanged():
@@ -557,7 +553,7 @@ class Copy:
                 return True
             if (
                 takes
-                and not (self.is_merging or self._stays_held())
+                and not (self.is_merging or self._checkpoints)
                 and self._control.cell.awaits_running_code()
             ):
                 self._take()
@@ -596,7 +592,7 @@ class Copy:
         is_message = cell.runs_plain_handler() or (is_whole and cell.awaits_running_code())
         is_own = is_message and not self.is_merging
         message = (cell.current_request() or cell.last_message()) if is_own else None
-        self._release(self._returning)  # this state replaces that one
+        self._end_pause(self.pause)  # or checkpoints in a row would let no message pass
         if self._uncopied and not is_own:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
@@ -604,21 +600,23 @@ class Copy:
         task = self._lease.site.task(self._write_given(data, write))
         self._checkpoints += (task,)
         self.is_held = True
+        is_awaited = False  # by its message, which no other one can overtake
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
-            self._returning, self._unassigned, self._awaiter = task, self._peek(), None
-            has_failed = task.cancelled() or task.result() is not None
-            if has_failed or self._unassigned == data:
-                self._release(task)
-            if has_failed and is_own and cell.last_message() is message:
+            self.is_held = bool(self._checkpoints)
+            if (task.cancelled() or task.result()) and is_own and cell.last_message() is message:
                 self._before_step, self._is_harmless = None, False  # the copy may lack its changes
-            self._release_after(task, CALLER_TURNS)
+            if not is_awaited:
+                self._end_pause(self.pause)
+                self.pause = Pause()
+            self._renew_after(CALLER_TURNS, self.pause)
 
         async def rest() -> None:
+            nonlocal is_awaited
+            is_awaited = is_own and cell.awaits_running_code()
             if error := await task:
                 raise error
-            self._returned(task)
 
         task.add_done_callback(ended, context=Context())
         return rest
@@ -640,33 +638,18 @@ class Copy:
             self._note_progress()
             return None
 
-    def _returned(self, checkpoint: object) -> None:
-        """The running task has the result. That is the caller, unless it only passes the result on, as for `shield` and `gather`."""
-        graph = asyncio.capture_call_graph(limit=0)
-        if graph is None or not graph.awaited_by or self._control.cell.awaits_running_code():
-            self._release(checkpoint)  # a message that awaits it cannot end before it has gone on
-        elif self._returning is checkpoint:
-            self._awaiter = asyncio.current_task()
-
-    def _stays_held(self) -> bool:
-        """`is_held`, unless the caller of the last checkpoint has gone on: its task lives on, or the memory has changed."""
-        lives_on = self._awaiter is not None and not self._awaiter.done()
-        if lives_on or (self._unassigned is not None and self._peek() != self._unassigned):
-            self._release(self._returning)
-        return self.is_held
-
-    def _release(self, checkpoint: object) -> None:
-        if self._returning is checkpoint:
-            self._returning = self._unassigned = self._awaiter = None
-            self.is_held = bool(self._checkpoints)
-
-    def _release_after(self, checkpoint: object, turns: int) -> None:
+    def _renew_after(self, turns: int, pause: Pause | None) -> None:
         if turns:
-            again = partial(self._release_after, checkpoint, turns - 1)
+            again = partial(self._renew_after, turns - 1, pause)
             self._lease.site.kernel.loop.call_soon(again, context=Context())
         else:
-            self._release(checkpoint)
             self._renew_between_messages()
+            self._end_pause(pause)
+
+    def _end_pause(self, pause: Pause | None) -> None:
+        if pause is not None and pause is self.pause:
+            self.pause = None
+            pause.end()
 
     def _renew_between_messages(self) -> None:
         if not self.is_over:
@@ -775,7 +758,7 @@ class Copy:
         Both sides have acknowledged their changes, so the result is kept whatever its size.
         """
         self.is_reconciling, self._before_step = False, None
-        if self._stays_held():  # its caller may assign a state that lacks the merge
+        if self._checkpoints:  # its caller may assign a state that lacks the merge
             self.spoil()
         self._require_unspoilt()
         if self._can_write():  # by its work, while the merge was harmless
@@ -814,7 +797,8 @@ class Copy:
 
     async def settle(self) -> None:
         """No message is in progress, and none will begin. Wait until no answer waits, and no write is under way."""
-        await self._after_checkpoints()
+        if self._checkpoints:
+            await asyncio.wait(self._checkpoints)
         if self._uncopied and not self.is_merging:
             self.renew(True)
         while self._writer is not None:
