@@ -1044,6 +1044,31 @@ async def test_a_merge_that_waits_first_ends_beside_checkpoints_in_a_row(stage):
     assert all(notes(stage, one.key) == ["merge"] for one in stage.subjects)
 
 
+class SavesAhead(Merges):
+    async def run(self):
+        while "goes on" in self.notes:
+            await self.checkpoint({**self.counts, "offset": self.counts["offset"] + 1})
+            self.add("offset")
+
+    async def reconcile(self, parked):
+        self.notes.append("merge")
+        await super().reconcile(parked)
+
+
+@on_stage(SavesAhead)
+async def test_given_states_in_a_row_wait_for_the_end_of_a_merge(stage):
+    await stage.tell("add", "parked")
+    for one in stage.subjects:
+        notes(stage, one.key).append("goes on")
+    with stage.slow_writes(0.1):
+        await cut_off(stage)
+        await stage.pin(SECOND)
+        await stage.tell("add")
+        await heal(stage)
+    assert {state["parked"] for state in (await stage.ask("read")).values()} == {1}
+    assert all(notes(stage, one.key).count("merge") == 1 for one in stage.subjects)
+
+
 # Merges
 
 

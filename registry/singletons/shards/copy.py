@@ -487,6 +487,10 @@ class Copy:
             await self._save_all(self._copy_soon(), merged)
             return
         await self._wait_for_copy(copied, merged, takes=False)
+        if (
+            self.is_merging and not self.is_reconciling
+        ):  # that was the copy before the merge, which an error would end
+            await self._wait_for_copy(self._copy_soon(), merged, takes=False)
         if merged is not None and self._ends_merge():
             await self.save_merged(data, merged)
         elif self.is_merging and self._may_copy(is_whole=False):
