@@ -957,6 +957,23 @@ class Ahead(Merges):
         async with self.lock:
             return self.add()
 
+    def save_a_backlog(self):
+        async def work():
+            while True:
+                self.written.clear()
+                counts = self.counts + Counter(given=1)
+                await self.checkpoint(dict(counts))
+                self.counts = counts
+                self.written.set()
+                await asyncio.sleep(0)
+
+        self.task = asyncio.create_task(work())
+
+    async def add_in_a_gap(self):
+        while not self.written.is_set():
+            await self.written.wait()
+        return self.add()
+
     @quorate.reentrant
     async def save_and_leave(self):
         await self.checkpoint({"given": 1})
@@ -977,6 +994,13 @@ async def test_a_state_that_is_assigned_holds_no_reply_back(stage, how):
     await stage.tell("save_under_the_lock", how)
     assert await stage.ask("add_under_the_lock") == stage.all_are(1)
     assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
+
+
+@on_stage(Ahead)
+async def test_a_message_may_go_on_between_two_given_states(stage):
+    with stage.slow_writes(0.1):
+        await stage.tell("save_a_backlog")
+        assert await stage.ask("add_in_a_gap") == stage.all_are(1)
 
 
 @on_stage(Ahead)

@@ -14,7 +14,7 @@ copies are taken as if it had not begun.
 Invariants:
 
 * No copy has half of a message or of a merge. None is taken during `checkpoint(state)`, whose caller may assign that state afterwards.
-  Messages then pause until the caller has gone on, because they would have the old memory copied.
+  If another task has to pass the result on, as in `shield`, messages pause meanwhile. They would have the old memory copied.
 * A checkpoint takes its place among the copies when it is called. Only its waiting is left to the code that awaits it.
 * One write is under way at a time, and has the latest copy. So an older state never replaces a newer one.
 * While a merged state is being saved, the copy is the saved one. So a stop then leaves nothing, and two owners never have the same merge.
@@ -141,7 +141,7 @@ class Copy:
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
         self.is_held = False  # by the write of a given state
-        self.pause: Pause | None = None  # for `CALLER_TURNS` after that write
+        self.pause: Pause | None = None  # after that write, for at most `CALLER_TURNS`
         self.is_merging = False
         self.is_reconciling = False  # the part of a merge in which the user's hook runs
         self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
@@ -463,25 +463,28 @@ class Copy:
         If that is the memory, a copy stands for it. Any other state becomes the copy, and its caller is expected to assign it.
         """
         is_memory = len(data) <= CHECKPOINT_BYTES and data == self._peek()
+        give = partial(self._give, data, write, asyncio.current_task())
         if not (self.is_merging or is_memory):
-            return self._give(data, write)
+            return give()
         copied = self._copy_soon()
         if copied is None and not self.is_merging:
             return partial(self._write_copy, write)
         if is_memory:
             return partial(self._save_impatiently, copied, write, merged)
-        return partial(self._give_in_merge, copied, data, write, merged)
+        return partial(self._give_in_merge, copied, data, give, merged)
 
     async def _save_impatiently(self, copied: _Copied, write: _Write, merged: int | None) -> None:
         """A message that stays halfway may be waiting for this checkpoint, so its half is saved in the end."""
         while not await self._wait_for_copy(copied, merged, takes=True):
             if not (self._checkpoints or self.is_merging) and (data := self._peek()) is not None:
-                await self._give(data, write)()
+                await self._give(data, write, asyncio.current_task())()
                 return
             self._advise_on_wait()
         await self._save_all(copied, merged)
 
-    async def _give_in_merge(self, copied: _Copied, data: bytes, write: _Write, merged: int | None) -> None:
+    async def _give_in_merge(
+        self, copied: _Copied, data: bytes, give: Callable[[], Rest], merged: int | None
+    ) -> None:
         """A state that lacks the merge would undo it, so it passes only while that has changed nothing."""
         if data == self._peek():  # it was assigned between the call and now
             await self._save_all(self._copy_soon(), merged)
@@ -494,7 +497,8 @@ class Copy:
         if merged is not None and self._ends_merge():
             await self.save_merged(data, merged)
         elif self.is_merging and self._may_copy(is_whole=False):
-            await self._give(data, write)()
+            rest = give()
+            await rest()
         else:
             raise ClaimLost(self._one.term, self._one.fence)
 
@@ -589,8 +593,8 @@ class Copy:
             "a message" if request is None else request.method,
         )
 
-    def _give(self, data: bytes, write: _Write) -> Rest:
-        """Write a given state after the earlier ones. From now until then, no copy is taken."""
+    def _give(self, data: bytes, write: _Write, caller: object) -> Rest:
+        """Write a state that the task `caller` has given, after the earlier ones. From now until then, no copy is taken."""
         cell = self._control.cell
         is_whole = cell.has_whole_state()
         is_message = cell.runs_plain_handler() or (is_whole and cell.awaits_running_code())
@@ -604,21 +608,21 @@ class Copy:
         task = self._lease.site.task(self._write_given(data, write))
         self._checkpoints += (task,)
         self.is_held = True
-        is_awaited = False  # by its message, which no other one can overtake
+        is_direct = False
 
         def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
             self.is_held = bool(self._checkpoints)
             if (task.cancelled() or task.result()) and is_own and cell.last_message() is message:
                 self._before_step, self._is_harmless = None, False  # the copy may lack its changes
-            if not is_awaited:
+            if not is_direct:
                 self._end_pause(self.pause)
                 self.pause = Pause()
             self._renew_after(CALLER_TURNS, self.pause)
 
         async def rest() -> None:
-            nonlocal is_awaited
-            is_awaited = is_own and cell.awaits_running_code()
+            nonlocal is_direct
+            is_direct = asyncio.current_task() is caller
             if error := await task:
                 raise error
 
@@ -643,7 +647,8 @@ class Copy:
             return None
 
     def _renew_after(self, turns: int, pause: Pause | None) -> None:
-        if turns:
+        is_assigned = pause is not None and self._peek() == self.data
+        if turns and not is_assigned:
             again = partial(self._renew_after, turns - 1, pause)
             self._lease.site.kernel.loop.call_soon(again, context=Context())
         else:
