@@ -33,7 +33,7 @@ class Downtime:
         self._renewed_at, self._was_served = now, True
 
     def started(self, now: float) -> None:
-        """With Raft: another voter leads, or no session waits. So the time since this node's start is no outage to make up for."""
+        """With Raft: another voter leads, or this one has founded the cluster. So the time since this node's start is no outage to make up for."""
         if not self._was_served:
             self._renewed_at, self._was_served = now, True
 

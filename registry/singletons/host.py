@@ -235,8 +235,11 @@ class Host:
                     self._check_waiting(2)
 
     def _has_ended(self, owner: ShardOwner | None, fence: int) -> None:
-        """Another node has seen the end of this ownership. If it still runs here, its session cannot resume."""
-        if owner is not None and owner.machine.phase is Phase.RUNNING and owner.machine.fence == fence:
+        """Another node has seen the end of this ownership. If it still runs here, or has not begun, its session cannot resume."""
+        if owner is None:
+            return
+        runs = owner.machine.phase is Phase.RUNNING and owner.machine.fence == fence
+        if runs or any(item.fence == fence for item in owner.inbox.machine.waiting):
             stop_waiting(self.site.store)
 
     def tick(self) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
+from quorate.presets import GRACE_S
 from tests.modelled import either_state, for_this_case, lacks_model
 
 from .ledgers import World
@@ -192,7 +193,7 @@ async def staged(subjects, *, seed=1, **options):
         yield stage
 
 
-def on_stage(*styles, modelled=True, **attributes):
+def on_stage(*styles, modelled=True, grace_s=GRACE_S, **attributes):
     """Make a test of `async def test(stage, ...)`, with a subject of each kind for each style. No fence of a probe may fall.
 
     If a style is a `Durable` without a model, the test also runs with one, unless `modelled` is false.
@@ -202,7 +203,7 @@ def on_stage(*styles, modelled=True, **attributes):
         @functools.wraps(story)
         def test(**parameters):
             async def main():
-                async with staged(subjects_of(*styles, **attributes)) as stage:
+                async with staged(subjects_of(*styles, **attributes), grace_s=grace_s) as stage:
                     await story(stage, **parameters)
                     fences = stage.seen(lambda key: [start.fence for start in stage.world.tries[key]])
                     assert fences == {key: sorted(some) for key, some in fences.items()}

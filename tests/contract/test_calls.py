@@ -206,7 +206,7 @@ async def test_a_draining_node_replies_to_the_calls_that_it_has_begun(stage):
     assert await owed == stage.all_are(quorate.CalleeExited)
 
 
-@on_stage(Log)
+@on_stage(Log, grace_s=0)
 async def test_a_node_that_has_lost_its_lease_neither_finishes_nor_begins_a_call(stage):
     await stage.each(lambda one: stage.call(one, "echo", 0, via=SECOND))
     begun = [stage.call(one, "add_and_wait", 1, 60, via=SECOND) for one in stage.subjects]

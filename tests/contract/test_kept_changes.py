@@ -28,7 +28,7 @@ from .test_merges import (
 
 @pytest.mark.parametrize("fate", ["is lost", "is unconfirmed", "fails"])
 @pytest.mark.parametrize("kind", ["singleton", "entity"])
-@on_stage(Merges)
+@on_stage(Merges, grace_s=0)  # a grace repeats the write
 async def test_a_checkpoint_that_fails_counts_once(stage, kind, fate):
     only(stage, key := f"{kind}/Merges")
     await stage.tell("note", "a")

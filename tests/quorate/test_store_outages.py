@@ -85,7 +85,7 @@ def lines(caplog, text):
 
 def test_singletons_return_to_their_former_owners():
     async def main():
-        async with cluster() as sim:
+        async with cluster(grace_s=0) as sim:
             refs = await tallies(sim, 12)
             await sim.run_for(15)
             before = await owners(sim, refs)
@@ -211,6 +211,18 @@ def test_a_grace_does_not_delay_a_takeover_in_a_new_cluster(store, seed):
     assert simulate(takeover_s) <= 1.1 * simulate(lambda: takeover_s(grace_s=0))
 
 
+def test_the_first_leader_of_a_cluster_excuses_no_session():
+    async def main():
+        async with Simulation(seed=1, nodes=3) as sim:
+            await sim.run_for(2)
+            leader = sim.leader()
+            sim.kill(next(name for name in sim.names if name != leader))
+            await sim.run_for(3.3)
+            assert len(sim.node(leader).store.peek_sessions()) == 2
+
+    simulate(main)
+
+
 def test_a_waiting_node_hands_its_state_to_a_later_owner():
     async def main():
         async with cluster(**GRACE) as sim:
@@ -320,7 +332,7 @@ def test_a_waiting_node_is_live_and_logs_how_its_wait_begins_and_ends(restarts, 
 @pytest.mark.parametrize(
     ("options", "restarts", "why"),
     [
-        ({}, False, "the store has not renewed it in time. With grace_s,"),
+        ({"grace_s": 0}, False, "the store has not renewed it in time. With grace_s,"),
         ({"grace_s": 2}, False, "the grace of 2 s is over"),
         ({"grace_s": 60}, True, "only with lossless_store=True"),
     ],

@@ -117,6 +117,7 @@ def test_the_members_and_the_page_show_the_grace_of_each_node(store, capsys, mon
     async def main():
         async with Simulation(nodes=["a", "ops"], members=1, store=store, start=False) as sim:
             sim.configure("a", grace_s=120)
+            sim.configure("ops", grace_s=0)
             node = await ready(sim)
             rows = (await Operator(sim).data("nodes"))["rows"]
             assert [row["grace_s"] for row in rows] == [120, 0]

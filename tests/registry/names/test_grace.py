@@ -151,7 +151,7 @@ async def test_claims_end_with_the_lease_and_their_records_go(sim: Simulation) -
     exits, notified, regains = [await box(sim, "n1") for _ in range(3)]
     losses: list[ClaimLost] = []
     claims = [
-        await register(sim, "exits", exits),
+        await register(sim, "exits", exits, on_lost="exit"),
         await register(sim, "notified", notified, on_lost="notify"),
         await register(sim, "called", notified, on_lost=losses.append),
         await register(sim, "regains", regains, on_lost="regain"),
@@ -233,7 +233,7 @@ async def test_a_lock_is_lost_with_the_lease_and_passes_on_when_its_block_has_en
 
 @with_grace()
 async def test_standbys_keep_their_places(sim: Simulation) -> None:
-    await register(sim, "x", await box(sim, "n1"))
+    await register(sim, "x", await box(sim, "n1"), on_lost="exit")
     first = register(sim, "x", await box(sim, "n3"), "n3", wait=True)
     await sim.run_for(0.2)
     second = register(sim, "x", await box(sim, "n2"), "n2", wait=True)
@@ -266,7 +266,7 @@ async def test_a_registration_under_way_leaves_no_record_without_a_valid_claim(
 
 @with_grace()
 async def test_a_replacer_leaves_an_owner_alone_that_came_during_its_gap(sim: Simulation) -> None:
-    await register(sim, "x", await box(sim, "n3"), "n3")
+    await register(sim, "x", await box(sim, "n3"), "n3", on_lost="exit")
     late, newer = await box(sim, "n1"), await box(sim, "n2")
     with store_down(sim):
         await sim.run_for(0.1)
@@ -297,11 +297,11 @@ async def test_a_release_outwaits_the_time_that_a_dead_node_gets_after_an_outage
 async def test_the_warning_names_the_cause_and_the_cure(
     sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await register(sim, "x", await box(sim, "n1"))
+    await register(sim, "x", await box(sim, "n1"), on_lost="exit")
     await device(sim, "y")
     await outage(sim)
     (line,) = [text for text in caplog.messages if "processes lose" in text]
-    assert "lose: 1." in line and "grace_s" in line and 'on_lost="pause"' in line and "busy" not in line
+    assert "lose: 1." in line and 'on_lost="pause"' in line and "busy" not in line
 
 
 @with_grace(1)

@@ -59,7 +59,7 @@ def test_it_is_stored_without_a_further_message_and_so_survives_a_crash():
 
 def test_it_goes_back_to_an_unconfirmed_deletion_that_was_carried_out():
     async def main():
-        async with Simulation(seed=1, nodes=1, exports=[Counter]) as sim:
+        async with Simulation(seed=1, nodes=1, exports=[Counter], grace_s=0) as sim:
             node = sim.node("n1")
             ref = node.entity(Counter, "x")
             await ref.call(Counter.add, 5)

@@ -84,7 +84,7 @@ def test_nodes_that_are_only_cut_off_do_not_count(is_outage, caplog):
     kind = report_class(starts)
 
     async def main():
-        async with Simulation(seed=1, nodes=3, exports=[kind]) as sim:
+        async with Simulation(seed=1, nodes=3, exports=[kind], grace_s=0) as sim:
             await sim.node("n1").singleton(quorate.Name(kind, "report"))
             for _ in range(5):
                 owner, _ = await next_start(sim, starts)
