@@ -104,6 +104,33 @@ async def test_a_cut_off_owner_cleans_up_before_its_successor_starts(stage):
     assert await stage.ask("read") == stage.all_are({"n": 2})
 
 
+class Pays(Saves):
+    def pay_soon(self):
+        async def work():
+            await asyncio.sleep(0.5)
+            await self.checkpoint({"paid": 1})
+            self.add("paid")
+            self.notes.append("returned")
+
+        self.task = asyncio.create_task(work())
+
+
+@on_stage(Pays)
+async def test_a_checkpoint_that_ends_in_a_stall_stays_until_its_caller_goes_on(stage):
+    sim = stage.sim
+    await stage.tell("pay_soon")
+    if sim.has_database:
+        with sim.database.trouble("slow", delay_s=4):
+            await sim.run_for(4)
+    else:
+        sim.pause(CLIENT, 4)
+    await stage.until(lambda: all(notes(stage).values()), 20, step_s=0.01)
+    await sim.run_for(0.05)
+    sim.kill(FIRST)
+    await sim.run_for(20)
+    assert await stage.ask("read") == stage.all_are({"paid": 1})
+
+
 def test_a_wrong_value_is_refused():
     with pytest.raises(TypeError, match="waits_for_store must be True, False or None, not 'yes'"):
         type("Wrong", (quorate.Singleton,), {"waits_for_store": "yes"})

@@ -161,6 +161,8 @@ class Run:
                 return True
         return False
 
+    async def decided(self) -> None: ...
+
     async def not_retiring(self) -> None: ...
 
     async def _outcome(self, what: str) -> str:

@@ -103,6 +103,8 @@ def an_object_waits_for_the_confirmation() -> bool:
     leases: list[bool] = []
 
     class Stepper(Singleton[None]):
+        waits_for_store = True
+
         async def run(self) -> None:
             while True:
                 await asyncio.sleep(0.1)

@@ -489,6 +489,7 @@ class Copy:
         if data == self._peek():  # it was assigned between the call and now
             await self._save_all(self._copy_soon(), merged)
             return
+        last_merge = self.last_merge
         await self._wait_for_copy(copied, merged, takes=False)
         if (
             self.is_merging and not self.is_reconciling
@@ -496,7 +497,7 @@ class Copy:
             await self._wait_for_copy(self._copy_soon(), merged, takes=False)
         if merged is not None and self._ends_merge():
             await self.save_merged(data, merged)
-        elif self.is_merging and self._may_copy(is_whole=False):
+        elif self.is_merging and self.last_merge == last_merge and self._may_copy(is_whole=False):
             rest = give()
             await rest()
         else:
@@ -644,7 +645,8 @@ class Copy:
                 return error
             self._is_dirty = self.is_stale = False
             self._note_progress()
-            return None
+        await self._lease.decided()  # until then, its caller waits at the gate
+        return None
 
     def _renew_after(self, turns: int, pause: Pause | None) -> None:
         is_assigned = pause is not None and self._peek() == self.data
