@@ -2,8 +2,7 @@
 
     a run                                            what follows
     returns                                          `on_lost`
-    cannot reach a process, or is out of time        the loser answers its callers, and a new run reads their changes
-    raises another error                             a loss is logged, and `on_lost` follows
+    raises, or is out of time                        the loser answers its callers, and a new run reads their changes
 
 The hold of the last run stays until `on_lost` has finished, and so have the other merges of the process, after which it may exit.
 
@@ -14,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from inspect import isawaitable
 
-from quorate.core import Busy, CalleeExited, CallTimeout, NodeDown, NoProcess, ProcessNode, timeout
+from quorate.core import ProcessNode, QuorateError, timeout
 from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import LOSS
 from quorate.registry.errors import ClaimLost
@@ -27,7 +26,6 @@ from .registration import RegistrationRequest
 SETTLING = 0.2  # for which the loser's reentrant calls and deferred replies may delay a run
 DEADLINE = 12  # of a run
 
-_PASSING = (NoProcess, NodeDown, CallTimeout, CalleeExited, Busy, TimeoutError)  # the merge is tried again
 _CURE = (
     ". Meanwhile, other callers were waiting for the loser, which answers only the merge. If the merge depends on one of them, "
     "let it call the loser itself"
@@ -43,7 +41,7 @@ class MergeRuns:
         self._screen = screen
         self._timeout_s = node.kernel.config.call_timeout_s
         self._hold: Hold | None = None
-        self._is_decided = False  # the merge has returned, or its failure is logged
+        self._is_decided = False  # the merge has returned
         self._has_ended = False
 
     async def run(self, asked: RegistrationRequest) -> bool:
@@ -56,7 +54,7 @@ class MergeRuns:
         self._hold = hold = screen.hold(self._key)
         try:
             await self._within_deadline(lambda: merge(screen.own_ref()))
-        except _PASSING as error:
+        except Exception as error:  # noqa: BLE001 -- whatever the user's function raises
             if not screen.is_alive():
                 return True
             reachable("names: a merge after a conflict is repeated")
@@ -65,17 +63,10 @@ class MergeRuns:
                 asked.term,
                 str(error) or type(error).__name__,
                 _CURE if screen.withheld > hold.first else "",
+                exc_info=None if isinstance(error, QuorateError | TimeoutError) else error,
             )
             screen.end(hold)
             return False
-        except Exception as error:  # noqa: BLE001 -- whatever the user's function raises
-            log_about(self._node, asked.term, pid=asked.pid).error(
-                "the merge for %r has raised, so the state of %s may be lost",
-                asked.term,
-                asked.pid,
-                exc_info=error,
-                extra=LOSS,
-            )
         self._is_decided = True
         return True
 

@@ -129,7 +129,7 @@ async def test_a_loser_whose_winner_is_gone_before_the_merge_gets_the_name_back(
 
 @pytest.mark.long
 @simulated()
-async def test_a_merge_is_repeated_after_a_lost_link_but_not_after_a_bug(
+async def test_a_merge_is_repeated_after_a_lost_link_and_after_any_error(
     sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
     tries: list[float] = []
@@ -138,12 +138,15 @@ async def test_a_merge_is_repeated_after_a_lost_link_but_not_after_a_bug(
         tries.append(sim.now)
         if len(tries) == 1:
             await winner.within(0.1).call(Box.nap, 0.2)
-        raise ValueError("a bug")
+        if len(tries) == 2:
+            raise ConnectionResetError("another service")
 
     await apart(sim)
     first, second = await owner(sim, "n1", X), await owner(sim, "n2", X, merge=unlucky)
-    assert await healed(sim) == first and not alive(sim, second) and len(tries) == 2
-    assert "may be lost" in caplog.text
+    assert await healed(sim) == first
+    await sim.run_for(2)
+    assert not alive(sim, second) and len(tries) == 3
+    assert "will be repeated: another service" in caplog.text and "may be lost" not in caplog.text
 
 
 @pytest.mark.long

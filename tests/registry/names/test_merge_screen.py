@@ -440,20 +440,6 @@ async def test_a_merge_whose_helper_gets_no_answer_fails_with_its_cure_and_loses
 
 
 @with_carts
-async def test_a_merge_that_raises_is_logged_as_a_loss(
-    sim: Simulation, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await asyncio.sleep(0.3)
-        raise ValueError("a bug")
-
-    conflict = await Conflict(sim).prepare(merge)
-    await conflict.begin()
-    await conflict.write("n3")
-    assert conflict.runs == 1 and ["has raised" in loss for loss in losses(caplog)] == [True]
-
-
-@with_carts
 async def test_a_loser_that_is_stopped_before_the_read_is_logged_as_a_loss(
     sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
