@@ -34,7 +34,7 @@ from quorate.core.processes.status import ServerStatus
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.exports import Code
 from quorate.core.values.pid import Down, ExitSignal, Pid
-from quorate.core.values.text import safe_repr
+from quorate.core.values.text import type_and_size
 
 from .generators import Producer, streaming
 from .invocation import STREAM
@@ -179,7 +179,7 @@ class GenServer:
         self._quorate_cell.kernel.limited_log.warning(
             "%s dropped a message that it does not handle: %s",
             self._quorate_cell.describe(),
-            safe_repr(message),
+            type_and_size(message),
         )
         return None
 

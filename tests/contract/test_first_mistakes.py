@@ -73,17 +73,17 @@ async def deploy(stage, style):
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", [ForgetsTakeOver, BecomesDurable])
-def test_a_class_that_does_not_take_its_checkpoint_over_says_so_and_keeps_it(mistake, caplog):
+def test_a_class_that_does_not_take_its_checkpoint_over_does_not_start_and_keeps_it(mistake, caplog):
     async def main():
         async with staged([subject_of(kind, TakesOver) for kind in KINDS]) as stage:
             await stage.each(lambda one: stage.call(one, "add"))
             await deploy(stage, mistake)
-            assert await stage.each(lambda one: stage.call(one, "read")) == [0, 0, 0]
+            assert await stage.ask("read") == stage.all_are(quorate.DoesNotStart)
             await deploy(stage, TakesOver)
             assert await stage.each(lambda one: stage.call(one, "read")) == [1, 1, 1]
 
     simulate(main)
-    assert "TakesOver defines no take_over" in caplog.text
+    assert "TakesOver would start without it. Define take_over" in caplog.text
 
 
 def test_a_table_that_was_just_replaced_is_not_taken_for_a_copy():

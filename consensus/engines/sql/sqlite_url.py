@@ -50,14 +50,17 @@ def sqlite_path(url: str) -> Path | None:
                 f"the parameter {name!r} of the SQLite URL is not supported. Give only the path of a file: {_EXAMPLE}"
             )
     if path.parent == Path("/") and not bare[2].startswith(("//", "file:")):
-        _explain_three_slashes(path)
+        raise ConfigError(
+            f"the SQLite URL names {path} in the root folder, which a container loses when it is replaced. Unlike in SQLAlchemy, "
+            f"three slashes begin an absolute path. Give the whole path of the file. If it is {path}, write sqlite:///{path}"
+        )
     return path
 
 
 def sqlite_url(path: Path, what: str) -> str:
     """The URL of the file that the setting `what` names. Raises `ConfigError` if its path is relative."""
     require_absolute(path := path.expanduser(), what)
-    return "sqlite" + path.as_uri().removeprefix("file")
+    return "sqlite://" + "/" * (path.parent == Path("/")) + path.as_uri().removeprefix("file://")
 
 
 def require_absolute(path: Path, what: str) -> None:
@@ -92,17 +95,6 @@ def _text_of_path(url: re.Match[str], *, decodes: bool) -> str:
         with suppress(UnicodeDecodeError):  # as in "100%efficient.db"
             text = unquote(text, errors="strict")
     return text if "\0" in text else os.path.expanduser(text)
-
-
-def _explain_three_slashes(path: Path) -> None:
-    advice = "Unlike in SQLAlchemy, three slashes begin an absolute path. Give the whole path of a file in another folder"
-    if not os.access("/", os.W_OK) and not os.access(path, os.F_OK):
-        raise ConfigError(f"the SQLite URL names {path}, which cannot be created. {advice}")
-    log.warning(
-        "the SQLite URL names %s in the root folder, which a container loses when it is replaced. %s, and move the file there "
-        "while no node runs. To keep it where it is, write sqlite:///%s",
-        *(path, advice, path),
-    )
 
 
 def _path_of_uri(uri: str) -> str:

@@ -4,7 +4,6 @@ Concurrent reads share a transaction, and concurrent claims share a commit.
 """
 
 import asyncio
-import logging
 import sqlite3
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from pathlib import Path
@@ -13,13 +12,12 @@ from typing import Any, TypeVar
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite_connection import MEMORY, SqliteConnection, SqliteProblem, Work
 from quorate.consensus.engines.sql.sqlite_place import warn_of_reloader, why_not_local
+from quorate.core import ConfigError
 from quorate.core.runtime.background import own_task
 
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .shared import Shared
-
-log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
 State = tuple[Fence | None, dict[bytes, bytes]]
@@ -74,6 +72,8 @@ class SqliteStates(CheckedStore):
 
     def __init__(self, path: str | Path) -> None:
         self._path = MEMORY if Path(path) == MEMORY else Path(path).resolve()
+        if self._path != MEMORY and (why := why_not_local(self._path)):
+            raise ConfigError(f"{self._path} cannot keep states: {why}")
         self.where = f"sqlite://{self._path}"
         self._file = SqliteConnection(self._path, synced=True, set_up=self._set_up)
         self._used = False
@@ -205,8 +205,6 @@ class SqliteStates(CheckedStore):
         if not self._used and self._path != MEMORY:
             self._used = True
             warn_of_reloader(self._path)
-            if why := why_not_local(self._path):
-                log.warning("%s loses states if two machines use it: %s", self._path, why)
 
 
 def _refuses_row(problem: SqliteProblem) -> bool:

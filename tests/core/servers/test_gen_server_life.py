@@ -92,7 +92,7 @@ def test_a_message_that_nobody_handles_is_logged_and_dropped(
         ref = await node.start(Deaf)
         ref.send("lost")
         await turns()
-        assert "does not handle: 'lost'" in caplog.text
+        assert "does not handle: <str of 4>" in caplog.text
         assert node.process_info(ref.pid) is not None
 
     play.one(main)

@@ -1,18 +1,20 @@
 """The URLs of state stores, as hosting services, other libraries and env files have them."""
 
 import asyncio
-import os
 import sqlite3
 import traceback
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate import ConfigError, Fence
+from quorate import ConfigError, Fence, Node
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.sqlite_connection import SqliteConnection
+from quorate.consensus.engines.sql.sqlite_url import sqlite_url
 from quorate.registry import state_store
 from quorate.registry.state.stores.redis import RedisStates
 from quorate.registry.state.stores.redis_url import client_url
@@ -91,18 +93,22 @@ def test_a_parameter_that_sqlite_would_need_is_named(reader, query):
 
 
 @pytest.mark.parametrize("reader", [database_at, state_store])
-def test_three_slashes_are_explained_if_the_file_cannot_be_in_the_root(reader, monkeypatch):
-    monkeypatch.setattr(os, "access", lambda path, mode: False)
-    with pytest.raises(ConfigError, match="three slashes"):
+def test_a_file_in_the_root_folder_needs_four_slashes(reader):
+    with pytest.raises(ConfigError, match=r"three slashes.*write sqlite:////s\.db"):
         reader("sqlite:///s.db")
+    assert reader(sqlite_url(Path("/s.db"), "store")).where == "sqlite:///s.db"
 
 
-@pytest.mark.parametrize("reader", [database_at, state_store])
-@pytest.mark.parametrize(("url", "warns"), [("sqlite:///s.db", True), ("sqlite:////s.db", False)])
-def test_three_slashes_are_explained_to_root_too(reader, url, warns, monkeypatch, caplog):
-    monkeypatch.setattr(os, "access", lambda path, mode: True)
-    assert reader(url).where == "sqlite:///s.db"
-    assert ("three slashes" in caplog.text) == warns
+def test_states_on_a_network_file_system_are_refused(tmp_path, monkeypatch):
+    mounts = [SimpleNamespace(mountpoint=str(tmp_path), fstype="nfs4")]
+    monkeypatch.setattr(psutil, "disk_partitions", lambda **_: mounts)
+
+    async def main():
+        with pytest.raises(ConfigError, match="network file system"):
+            async with Node(store="memory", states=tmp_path / "s.db") as node:
+                await node.ready()
+
+    run(main())
 
 
 @pytest.mark.parametrize("reader", [database_at, cured])
