@@ -51,7 +51,7 @@ class ChangedFields:
 
 
 def maybe_renamed(kind: type, unknown: Sequence[str], missing: Sequence[str]) -> str:
-    """Why a stored value with the fields `unknown`, and without the fields `missing`, is not read. Only its author knows which it is."""
+    """Why a value with the fields `unknown`, and without the fields `missing`, is not read. Only its author knows which it is."""
     old, new = unknown[0], missing[0]
     return (
         f"it has the fields {list(unknown)!r:.200}, which {kind.__qualname__} lacks, and lacks {list(missing)!r:.200}. A renamed field "

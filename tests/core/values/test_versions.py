@@ -105,12 +105,23 @@ def test_an_unknown_field_is_dropped_and_logged_once_and_a_missing_one_takes_its
     new_types = [UNKNOWN, extension(Code.ENUM, ["New", "A"]), extension(Code.MESSAGE, ["New", {}])]
     with caplog.at_level(logging.WARNING):
         for addition in (1, *new_types, [(UNKNOWN,)]):
-            data = forged(Code.MESSAGE, [kind.__name__, {"content": (1,), "priority": addition}])
-            assert one.decode(data) == kind(content=(1,), label="none")
+            data = forged(
+                Code.MESSAGE, [kind.__name__, {"content": (1,), "label": "a", "priority": addition}]
+            )
+            assert one.decode(data) == kind(content=(1,), label="a")
+    assert one.decode(forged(Code.MESSAGE, [kind.__name__, {"content": (1,)}])).label == "none"
     (record,) = caplog.records
     assert f"{kind.__name__}: ['priority']" in record.getMessage()
     with pytest.raises(DecodeError, match="content"):
         one.decode(forged(Code.MESSAGE, [kind.__name__, {"label": "only"}]))
+
+
+@pytest.mark.parametrize("kind", WITH_FIELDS)
+@pytest.mark.parametrize("limited", [True, False], ids=["message", "state"])
+def test_a_field_that_may_be_renamed_does_not_read_as_its_default(kind: Any, limited: bool) -> None:
+    data = forged(Code.MESSAGE, [kind.__name__, {"content": (1,), "title": "a"}])
+    with pytest.raises(DecodeError, match="If you have renamed 'title' to 'label'"):
+        codec().decode(data, limited=limited)
 
 
 @pytest.mark.parametrize(
