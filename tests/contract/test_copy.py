@@ -929,6 +929,9 @@ class Ahead(Merges):
 
         self.task = asyncio.create_task(assign())
 
+    def begin_to_save_later(self):
+        asyncio.get_running_loop().call_later(0.5, self.begin_to_save)
+
     async def end_before_the_assignment(self):
         quorate.Ref.of(self).cast(type(self).fail, "bug", 0.5)
         self.begin_to_save()
@@ -1066,6 +1069,20 @@ async def test_a_merge_that_waits_first_ends_beside_checkpoints_in_a_row(stage):
         await heal(stage)
         assert {state["parked"] for state in (await stage.ask("read")).values()} == {1}
     assert all(notes(stage, one.key) == ["merge"] for one in stage.subjects)
+
+
+@on_stage(Ahead)
+async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merge(stage):
+    with stage.slow_writes(0.3):
+        await stage.tell("begin_to_save_later")
+        await stage.sim.run_for(0.55)
+        stage.sim.pause(FIRST)
+        await stage.sim.run_for(1)
+    await stage.sim.run_for(CUT_S)
+    await stage.tell("add")
+    stage.sim.resume(FIRST)
+    await stage.sim.run_for(20)
+    assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
 
 
 class SavesAhead(Merges):

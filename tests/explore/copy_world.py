@@ -161,6 +161,9 @@ class Run:
                 return True
         return False
 
+    def valid(self) -> bool:
+        return self.has_lease
+
     async def decided(self) -> None: ...
 
     async def not_retiring(self) -> None: ...

@@ -471,7 +471,7 @@ class Copy:
             return partial(self._write_copy, write)
         if is_memory:
             return partial(self._save_impatiently, copied, write, merged)
-        return partial(self._give_in_merge, copied, data, give, merged)
+        return partial(self._give_in_merge, copied, data, give, merged, self.last_merge)
 
     async def _save_impatiently(self, copied: _Copied, write: _Write, merged: int | None) -> None:
         """A message that stays halfway may be waiting for this checkpoint, so its half is saved in the end."""
@@ -483,13 +483,17 @@ class Copy:
         await self._save_all(copied, merged)
 
     async def _give_in_merge(
-        self, copied: _Copied, data: bytes, give: Callable[[], Rest], merged: int | None
+        self,
+        copied: _Copied,
+        data: bytes,
+        give: Callable[[], Rest],
+        merged: int | None,
+        last_merge: int | None,
     ) -> None:
         """A state that lacks the merge would undo it, so it passes only while that has changed nothing."""
         if data == self._peek():  # it was assigned between the call and now
             await self._save_all(self._copy_soon(), merged)
             return
-        last_merge = self.last_merge
         await self._wait_for_copy(copied, merged, takes=False)
         if (
             self.is_merging and not self.is_reconciling
@@ -616,6 +620,8 @@ class Copy:
             self.is_held = bool(self._checkpoints)
             if (task.cancelled() or task.result()) and is_own and cell.last_message() is message:
                 self._before_step, self._is_harmless = None, False  # the copy may lack its changes
+            if self.data is data and not self._lease.valid():
+                self.spoil()  # the state is never assigned, so the memory would undo it in a merge
             if not is_direct:
                 self._end_pause(self.pause)
                 self.pause = Pause()

@@ -73,7 +73,7 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(
     event: str, kind: type[Costly], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        async with Simulation(nodes=1, exports=[kind]) as sim:
+        async with Simulation(nodes=1, exports=[kind], grace_s=0) as sim:
             assert await add_to_all(sim, kind) == {1: COUNT}
             monkeypatch.setattr(Costly, "cost_s", 0.3)
             if "pause" in event:
