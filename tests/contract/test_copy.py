@@ -929,8 +929,15 @@ class Ahead(Merges):
 
         self.task = asyncio.create_task(assign())
 
-    def begin_to_save_later(self):
-        asyncio.get_running_loop().call_later(0.5, self.begin_to_save)
+    def save_later(self, timeout_s):
+        async def work():
+            await asyncio.sleep(0.5)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self.checkpoint({"given": 1})
+                    self.add("given")
+
+        self.task = asyncio.create_task(work())
 
     async def end_before_the_assignment(self):
         quorate.Ref.of(self).cast(type(self).fail, "bug", 0.5)
@@ -1071,10 +1078,11 @@ async def test_a_merge_that_waits_first_ends_beside_checkpoints_in_a_row(stage):
     assert all(notes(stage, one.key) == ["merge"] for one in stage.subjects)
 
 
+@pytest.mark.parametrize("timeout_s", [None, 0.02])
 @on_stage(Ahead)
-async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merge(stage):
+async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merge(stage, timeout_s):
     with stage.slow_writes(0.3):
-        await stage.tell("begin_to_save_later")
+        await stage.tell("save_later", timeout_s)
         await stage.sim.run_for(0.55)
         stage.sim.pause(FIRST)
         await stage.sim.run_for(1)
@@ -1083,6 +1091,21 @@ async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merg
     stage.sim.resume(FIRST)
     await stage.sim.run_for(20)
     assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
+
+
+class SeldomAhead(Ahead):
+    copy_every_s = 60
+
+
+@on_stage(SeldomAhead)
+async def test_replies_wait_for_a_given_state_even_with_a_seldom_copy(stage):
+    with stage.slow_writes(1):
+        await stage.tell("save_later", None)
+        await stage.sim.run_for(0.6)
+        added = begin(stage, "add")
+        await stage.sim.run_for(0.3)
+        assert not added.done()
+    assert await added == stage.all_are(1)
 
 
 class SavesAhead(Merges):
