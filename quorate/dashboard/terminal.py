@@ -345,7 +345,7 @@ class Drawing:
             (">unsaved", _figure("oldest_unsaved_s", age_text)),
             (">skew", _figure("skew_s", _seconds)),
             (">session", lambda row: _seconds(row["session_left_s"])),
-            *([grace] if any(row["grace_s"] for row in data["rows"]) else []),
+            *([grace] if len({row["grace_s"] for row in data["rows"]} - {None}) > 1 else []),
         )
         if data["total"] > len(data["rows"]):
             yield text(_range(data), "dim")

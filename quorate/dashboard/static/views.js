@@ -185,7 +185,7 @@ function nodes(page, data) {
     ["Unsaved", measured("oldest_unsaved_s", age), "num"],
     ["Clock skew", measured("skew_s", seconds), "num"],
     ["Session left", (row) => seconds(row.session_left_s), "num"],
-    ...(data.rows.some((row) => row.grace_s) ? [["Grace", (row) => (row.grace_s ? `${row.grace_s} s` : "–"), "num"]] : []),
+    ...(new Set(data.rows.map((row) => row.grace_s).filter((grace) => grace != null)).size > 1 ? [["Grace", (row) => (row.grace_s ? `${row.grace_s} s` : "–"), "num"]] : []),
     ["Memory", (row) => bytes(row.memory_bytes), "num"],
     ...(page.settings.actions ? [["", cordon, "num"]] : []),
   ];

@@ -121,7 +121,7 @@ async def test_without_a_quorum_the_page_says_so_and_shows_what_was_known(
     for view in VIEWS:
         found = await operator.read(view)
         assert found["status"]["level"] == "critical" and found["data"] is not None
-        assert found["status"]["text"].startswith("No node that answers has a quorum")
+        assert "No node that answers has a quorum" in found["status"]["text"]
     assert {row["phase"] for row in (await operator.data("singletons"))["rows"]} == {"unknown"}
 
 

@@ -349,7 +349,7 @@ def test_what_the_next_owner_began_with_is_not_offered_and_the_rest_counts_once(
 @pytest.mark.long
 def test_a_node_that_comes_back_late_brings_the_state_of_what_nobody_has_used_since() -> None:
     async def main() -> None:
-        async with Simulation(seed=5, nodes=3, exports=[Ledger]) as sim:
+        async with Simulation(seed=5, nodes=3, exports=[Ledger], grace_s=0) as sim:
             await sim.run_for(2)
             name = Name(Ledger, "ledger")
             ref = await sim.node("n1").singletons.get(name, pin=sim.full("n3"))
