@@ -139,7 +139,7 @@ def test_a_drop_during_a_cut_is_recorded_once_after_the_heal():
         await sim.run_for(15)
         sim.heal()
         await sim.run_for(15)
-        assert await exported(sim, "n1") == {"hand_over": 1}
+        assert await exported(sim, "n1") == {"crash": 1}  # by the copy that is taken for the grace
 
     in_cluster(story)
 
