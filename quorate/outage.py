@@ -154,7 +154,7 @@ class Outage:
             return
         self._waits_since = self._clock.monotonic() - (own.waited_s() or 0.0)
         log.warning(
-            "%s waits for the store, with a grace of %g s, and so do its objects. Its lease has ended: %s",
+            "%s waits for the store, with a grace of %g s, and so do the objects that may. Its lease has ended: %s",
             self._node,
             own.grace_s,
             self._stall() or self._why(),

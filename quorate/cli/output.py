@@ -252,7 +252,7 @@ def _facts_of_session(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
     left_s, wait = float(status.get("session_valid_for_s") or 0.0), status.get("last_wait")
     session = f"valid for {left_s:.1f} s" if left_s > 0 else "none: names and singletons are unavailable"
     if wait and wait["state"] == "waiting":
-        session = f"waits for the store since {_utc(wait['since'])}, and so do its objects"
+        session = f"waits for the store since {_utc(wait['since'])}, and so do the objects that may"
     facts = [("session", session)]
     if status.get("grace_s"):
         why_not = ", but not in effect: a node of 0.6.0 uses the database, or this node stops"
