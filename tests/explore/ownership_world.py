@@ -289,7 +289,7 @@ class Replay:
                 )
                 return await transactions.vacate(self.lease, machine.release(NAME, as_idle(tenure), 0.0))
             case o.Release():
-                return await transactions.release(NAME, effect.fence, 0, None)
+                return await transactions.release(NAME, effect.fence, 0, None, None)
         write = Write(self.histories.put_checkpoint(NAME, self.lease.fence, data).value)
         return await self.record.write(self.lease, lambda: write)
 

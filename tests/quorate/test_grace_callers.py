@@ -38,6 +38,8 @@ async def produce():
 
 
 class Asker(Tally, name="asker"):
+    waits_for_store = True
+
     async def run(self):
         node = self.node
         while True:

@@ -83,8 +83,8 @@ class Cluster:
 
 
 @asynccontextmanager
-async def running(kind: Any, *, nodes: int = 1, preset: str = "wan") -> AsyncIterator[Cluster]:
-    async with Simulation(seed=1, nodes=nodes, preset=preset, exports=[kind]) as sim:
+async def running(kind: Any, *, nodes: int = 1, preset: str = "wan", **more: Any) -> AsyncIterator[Cluster]:
+    async with Simulation(seed=1, nodes=nodes, preset=preset, exports=[kind], **more) as sim:
         await sim.start("n1", sim.node("n1").ready())
         await sim.start("n1", sim.node("n1").singleton(Name(kind, "w")))
         cluster = Cluster(sim)
@@ -193,7 +193,7 @@ def test_a_run_that_ends_or_blocks_its_node_is_repeated_with_back_off(harm: str)
 
     async def main() -> None:
         kind = singleton(quorate.every(DAY, missed="once"), runs, fatal)
-        async with running(kind, nodes=3, preset="lan") as cluster:
+        async with running(kind, nodes=3, preset="lan", grace_s=0) as cluster:
             sim = cluster.sim
             await sim.start("n1", cluster.node.jobs.run_now("w"))
             for _ in range(80):

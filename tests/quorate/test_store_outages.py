@@ -347,7 +347,7 @@ def test_the_warning_says_what_would_have_kept_the_session(options, restarts, wh
     simulate(main)
     (ended,) = lines(caplog, "so its singletons stop")
     assert why in ended
-    assert [why in one for one in lines(caplog, "has waited")] == [True] * bool(options)
+    assert [why in one for one in lines(caplog, "has waited")] == [True] * bool(options["grace_s"])
 
 
 def test_the_warning_names_a_node_of_the_last_release_that_voids_the_grace(monkeypatch, caplog):

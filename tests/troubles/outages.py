@@ -77,6 +77,8 @@ class Server:
 class Worker(quorate.Singleton[None], name="worker"):
     """It has no hooks, so each instance is another owner."""
 
+    waits_for_store = True
+
     def __init__(self, steps):
         self.steps = steps
 

@@ -200,9 +200,9 @@ def slow_job(own: quorate.Own) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("function", [counts, slow_job])
-def test_with_a_grace_a_child_is_killed_in_an_outage_and_starts_again_under_its_fence(
-    function: Any, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(("function", "fences"), [(counts, 2), (slow_job, 1)])
+def test_with_a_grace_a_child_is_killed_in_an_outage_and_starts_again(
+    function: Any, fences: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, store="sql", start=False) as sim:
@@ -217,7 +217,7 @@ def test_with_a_grace_a_child_is_killed_in_an_outage_and_starts_again_under_its_
                 assert len(STEPS) == before
             await sim.run_for(15)
             assert len(STEPS) > before
-            assert len({one.fence for one in STEPS}) == 1
+            assert len({one.fence for one in STEPS}) == fences
             assert not [one for one in caplog.records if one.levelname == "ERROR"]
 
     simulate(main)
