@@ -39,7 +39,7 @@ class Size:
     round_s: float = 2.0
     divisor: int = 1  # of the numbers of names, entities and the like
     preset: str = "lan"  # of the nodes that run entities on a database, and of a fleet
-    grace_s: float = 0.0  # of the nodes of `Site.node`
+    grace_s: float | None = None  # of the nodes of `Site.node`, if not their default
     encrypted: bool = False  # the links of those nodes, although they are on one machine
 
     def of(self, count: int) -> int:
@@ -177,7 +177,7 @@ class Site:
 
     async def node(self, exports: Sequence[Any] = (), name: str = "", **options: Any) -> Worker:
         """Start a worker with a node, and wait until that is ready. `options` are arguments of `Node`."""
-        if self.size.grace_s:  # earlier releases do not know the argument
+        if self.size.grace_s is not None:  # earlier releases do not know the argument
             options["grace_s"] = self.size.grace_s
         child = await self.worker()
         if self.size.encrypted:

@@ -107,9 +107,9 @@ async def _outage(site: Site) -> Round:
     return figures
 
 
-def _with_grace(setup: Setup) -> Setup:
+def _with_grace(setup: Setup, grace_s: float) -> Setup:
     async def graced(site: Site) -> Round:
-        return await setup(await site.stack.enter_async_context(Site(replace(site.size, grace_s=GRACE_S))))
+        return await setup(await site.stack.enter_async_context(Site(replace(site.size, grace_s=grace_s))))
 
     return graced
 
@@ -122,8 +122,8 @@ def _cost(name: str, target: Target, *, beside_release: bool = True) -> Row:
         f"{name}-grace",
         [replace(row.figures[0], title=f"{row.figures[0].title}, with a grace", target=target)],
         f"As `{name}`, with `grace_s={GRACE_S:g}`. {MACHINE}.",
-        _with_grace(row.ours),
-        {**released, PLAIN: row.ours},
+        _with_grace(row.ours, GRACE_S),
+        {**released, PLAIN: _with_grace(row.ours, 0)},
         rounds=row.rounds,
         stands_alone=True,
     )
