@@ -79,7 +79,7 @@ def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readine
             sim.isolate(late)
             for number in range(20):
                 await sim.node(leader).store.txn([], [Put(b"%d" % number, b"")])
-            await sim.run_for(10)
+            await sim.run_for(15)  # longer than the grace
             assert scraped(first)[f"replica_behind_entries {sim.full(late)}"] >= 20
             assert scraped(first)[f"replica_running {sim.full(late)}"] == 0
             assert scraped(second).items() >= {"live": 1, "ready": 0, "store_has_leader": 0}.items()
