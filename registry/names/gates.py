@@ -63,7 +63,7 @@ class Gates:
 
     def _can_wait(self, cell: Cell) -> bool:
         """Whether its exit would end nothing that goes on in a pause, and release nothing. A function is a loop, so it never waits."""
-        if not isinstance(cell, ServerCell) or cell.server._quorate_terminates or cell.trapping:
+        if not isinstance(cell, ServerCell) or cell.has_terminate() or cell.trapping:
             return False
         linked = map(self._kernel.find, cell.links or ())
         return all(one is not None and one.trapping for one in linked) and self._work.can_wait(cell.pid)
