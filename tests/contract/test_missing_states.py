@@ -128,7 +128,7 @@ async def test_a_state_of_a_later_version_waits_for_an_owner_that_can_read_it(st
 
 
 @pytest.mark.long
-@on_stage(Merges, idle_after_s=2)
+@on_stage(Merges, idle_after_s=2, grace_s=0)
 async def test_a_save_that_is_under_way_when_the_lease_ends_does_not_delay_the_parking(stage):
     node = stage.sim.node(FIRST)
     await stage.tell("note", "idle")

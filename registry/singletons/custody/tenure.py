@@ -411,7 +411,7 @@ class Tenure:
     def is_settled(self) -> bool:
         """Whether it expects no state of an earlier owner, the store knows which ones it has, and it has none to leave."""
         writes = self.record.doubt is not None or self.record.lock().locked()
-        unrecorded = self._parks and self.still_missing() != self.history()
+        unrecorded = self._parks and self.still_missing().missing != self.history().missing
         expects = self._parks and self._keeper.histories.awaited(self.lease.name)
         return not (writes or unrecorded or expects or self._keeper.parking.of(self.lease.name))
 
