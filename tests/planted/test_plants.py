@@ -233,6 +233,7 @@ def a_watch_is_told_of_what_a_snapshot_skipped() -> bool:
         _watches=SimpleNamespace(dispatch=told.extend),
         _caught_up=lambda: None,
         _writes=nothing,
+        endings=SimpleNamespace(skipped=lambda: None),
         _clock=SimpleNamespace(monotonic=lambda: 0.0),
     )
     asyncio.run(RaftStore.on_restored(cast(RaftStore, store), before))

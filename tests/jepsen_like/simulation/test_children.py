@@ -131,12 +131,12 @@ def owners(what: str) -> tuple[list[Step], list[Step]]:
 
 @pytest.mark.long
 def test_a_move_raises_system_exit_and_the_next_owner_gets_the_last_checkpoint_and_it_replays() -> None:
-    trace, first = run(counts, move, 1), list(STEPS)
+    trace, first = run(counts, move, 4), list(STEPS)
     old, new = owners("count")
     [last] = steps("finally")
     assert last.state > 1000 + len(old) - 1 and new[0].state == last.state + 1
     STEPS.clear()
-    assert (run(counts, move, 1), STEPS) == (trace, first)
+    assert (run(counts, move, 4), STEPS) == (trace, first)
 
 
 @pytest.mark.long
