@@ -20,6 +20,7 @@ import asyncpg
 from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.hurry import current_hurry, pace_of, patient_timeout, unhurried
+from quorate.core.runtime.real import socket_of
 from quorate.core.runtime.routes import source_towards
 from quorate.core.values.address import is_loopback
 from quorate.core.values.passwords import without_quoted_passwords
@@ -306,7 +307,8 @@ class Connector:
             accepted()
             if loop is not None:
                 connection._loop = asyncio.get_running_loop()  # by which asyncpg looks up its tasks
-            own = connection._transport.get_extra_info("socket")
+            if (own := socket_of(connection._transport)) is None:
+                raise ConnectionResetError("the server has closed the connection after the login")
             FORK_GUARD.add(own.fileno())
             if self.url.keepalive is not None:
                 self.url.keepalive.apply(own)

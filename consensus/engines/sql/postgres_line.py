@@ -14,6 +14,7 @@ import asyncpg
 from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.hurry import Allowance, busy_hurry, current_hurry, patient_timeout
+from quorate.core.runtime.real import socket_of
 
 from .patience import Contended
 from .port import DatabaseProblem
@@ -69,7 +70,7 @@ class Connection:
     def copy_socket(self) -> socket.socket | None:
         """A second handle, which still receives after the driver has closed its own. None if the connection has ended."""
         with suppress(OSError):
-            if not self.driver.is_closed() and (own := self.driver._transport.get_extra_info("socket")):
+            if not self.driver.is_closed() and (own := socket_of(self.driver._transport)):
                 copy: socket.socket = own.dup()
                 copy.setblocking(False)
                 FORK_GUARD.add(copy.fileno())

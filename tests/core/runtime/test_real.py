@@ -161,6 +161,21 @@ def test_both_ends_send_at_once_and_hold_little_in_the_kernel(runner: Runner) ->
 
 
 @LOOPS
+def test_a_connection_that_is_lost_before_it_is_returned_raises_nothing_unexpected(runner: Runner) -> None:
+    class Aborting(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.get_extra_info("socket")  # uvloop keeps this object, also without its descriptor
+            transport.abort()
+
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            transport = await RealNetwork().create_connection(Aborting, *server.getsockname())
+        assert transport.is_closing()
+
+    runner(main())
+
+
+@LOOPS
 def test_a_closed_server_frees_its_port_and_leaves_its_connections(runner: Runner) -> None:
     async def main() -> None:
         network = RealNetwork()
