@@ -135,14 +135,19 @@ class _Holdings:
         self.handed: list[tuple[Op, set[Change]]] = []  # they may be parked
         self.on_disk: set[Change] = set()
         self.unsaved_since_s: dict[str, dict[Change, float]] = {}  # by the key of a running object
-        self.leaseless: Op | None = None  # the first of the latest pulses without a lease
+        self.leaseless: list[
+            tuple[Op, set[Change]]
+        ] = []  # the latest pulses without a lease, with the memory
         self._pulse_s = -inf  # of the last one, if that has written
         self._able_since_s = inf
 
     def take_overdue(self, pulse: Op) -> list[Change]:
         """Return the changes that the node has had to save by this pulse."""
         now_s, has_lease = pulse.time_s, pulse.value["has_lease"]
-        self.leaseless = None if has_lease else self.leaseless or pulse
+        if has_lease:
+            self.leaseless.clear()
+        else:
+            self.leaseless.append((pulse, set[Change]().union(*self.living.values())))
         if now_s - self._pulse_s > PULSE_S:
             self._able_since_s = now_s
         self._pulse_s = now_s if has_lease and pulse.value["has_written"] else -inf
@@ -161,7 +166,8 @@ class _Holdings:
         self.living.clear()
         self.handed.clear()
         self.unsaved_since_s.clear()
-        self.leaseless, self._pulse_s = None, -inf
+        self.leaseless.clear()
+        self._pulse_s = -inf
         return changes
 
     def take_back(self, start: Op) -> None:
@@ -387,8 +393,9 @@ class _Trail:
                 handed, note
             ):  # earlier releases noted none
                 node.on_disk |= changes
-        if node.has_disk and node.leaseless is not None and self._has_reached_disk(node.leaseless, note):
-            node.on_disk.update(*node.living.values())  # also in a grace, in which no object stops
+        for pulse, changes in node.leaseless if node.has_disk else ():
+            if self._has_reached_disk(pulse, note):
+                node.on_disk |= changes  # also in a grace, in which no object stops
         changes = node.take_memory()
         since_s = note.time_s - (RECOVERED_S if node.has_session else STOP_S)
         node.has_session = False

@@ -187,6 +187,17 @@ def test_a_kill_excuses_a_change_only_until_the_node_had_to_save_or_park_it(note
     assert (checked([*notes, KILL], [], gap_s=1).problems == ()) == is_excused
 
 
+def test_the_end_of_a_lease_parks_no_change_that_is_made_after_its_return():
+    history = History()
+    for time_s in range(3):
+        history.note(time_s, "world", *LEASELESS)
+    invoked = history.invoke(2.1, 0, "add", "t", {"id": 1})
+    history.note(2.1, "world", *tally("added"))
+    history.complete(2.1, invoked, "ok")
+    history.note(2.2, "world", *KILL)
+    assert check_merges(history, {"t": []}).problems == ()
+
+
 @pytest.mark.parametrize(
     ("outcome", "event", "is_excused"),
     [("ok", KILL, False), ("ok", failover(0), True), ("ok", failover(5), False), ("info", KILL, True)],
