@@ -53,7 +53,7 @@ class CallTypes:
         server = getattr(self._find(to), "server", None) if type(to) is Pid else None
         if not self._exports.is_explicit(type(server)):
             return False
-        self.encoded(method.__qualname__, args, kwargs or {})
+        self.can_send(method.__qualname__, args, kwargs or {})
         return True
 
     def returned(self, method: Any, result: object) -> object:
@@ -61,27 +61,23 @@ class CallTypes:
         try:
             self._codec.encode_attached([result], [], "the reply")
         except (EncodeError, TooLarge) as error:
-            self.warn(method.__qualname__, "would lose its result", error)
+            self._warn(method.__qualname__, "would lose its result", error)
         return result
 
-    def encoded(
-        self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
-    ) -> tuple[bytes, list[bytes]] | None:
-        """The arguments of a local call, encoded, and their attachments. If they cannot be sent, this warns and returns None."""
-        attachments: list[bytes] = []
+    def can_send(self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
+        """Whether the arguments of a local call could be sent to another node. If not, this warns."""
         try:
             try:
-                return self._codec.encode_attached(
-                    [[*args], {**kwargs}], attachments, "arguments"
-                ), attachments
+                self._codec.encode_attached([[*args], {**kwargs}], [], "arguments")
             except EncodeError:
                 self._codec.encode_call(args, kwargs)  # its error names the argument
                 raise
         except (EncodeError, TooLarge) as error:
-            self.warn(called, "would fail", error)
-            return None
+            self._warn(called, "would fail", error)
+            return False
+        return True
 
-    def warn(self, called: str, what: str, why: object) -> None:
+    def _warn(self, called: str, what: str, why: object) -> None:
         """Log that a call behaves differently from another node, once for each method and `what`."""
         if (called, what) not in self._warned and len(self._warned) < METHODS_LIMIT:
             self._warned.add((called, what))

@@ -183,17 +183,16 @@ def test_a_result_that_cannot_be_sent_warns_if_its_plain_server_is_exported(expo
 
 @pytest.mark.parametrize("method", [Cart.empty, Cart.empty_slowly])
 @pytest.mark.parametrize("is_running", [False, True])
-def test_a_class_without_a_model_shares_a_local_argument_and_warns_if_it_changes(method, is_running, caplog):
+def test_a_class_without_a_model_shares_no_argument_with_a_local_caller(method, is_running, caplog):
     async def story(node):
         items = [1]
         await node.entity(Cart, "ada" if is_running else "bob").call(Cart.take, items)
         items.append(2)
         await node.entity(Cart, "ada").call(method, items)
-        assert items == []
+        assert items == [1, 2]
 
     run(story)
-    [text] = warnings(caplog)
-    assert f"Cart.{method.__name__} would get copies" in text
+    assert warnings(caplog) == []
 
 
 class Basket(pydantic.BaseModel):
