@@ -10,7 +10,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """`runs`, `hands_over`, `reconciles` and `terminates` say whether the class defines that hook."""
+    """`runs`, `takes_over`, `hands_over`, `reconciles` and `terminates` say whether the class defines that hook."""
 
     methods: Mapping[str, Callable[..., Any]] = field(default_factory=dict)  # also the library's own
     jobs: Mapping[str, Any] = field(default_factory=dict)  # each `Schedule`, by the name of its method
@@ -18,6 +18,7 @@ class Description:
     is_named: bool = False  # in its `class` line
     runs: bool = False
     prepares: bool = False  # it has `take_over` or `run`, on which the methods of a `Durable` may rely
+    takes_over: bool = False
     hands_over: bool = False
     reconciles: bool = False
     terminates: bool = False

@@ -165,6 +165,22 @@ async def test_after_a_rollback_only_a_new_checkpoint_is_passed(stage, writes, c
     assert ("has run as a Singleton again" in caplog.text) == writes
 
 
+@on_stage(DurableProbe)
+async def test_a_durable_that_becomes_a_singleton_does_not_start_empty(stage):
+    await stage.tell("save", "old")
+    rebase(stage, Probe)
+    await stage.deploy("stopped")
+
+    async def is_refused(one):
+        with pytest.raises(quorate.CallError, match="Make the class a Durable again"):
+            await stage.call(one, "read")
+
+    await stage.each(is_refused)
+    rebase(stage, DurableProbe)
+    await stage.deploy("stopped")
+    await two_more_starts(stage, ["old"])
+
+
 @pytest.mark.long
 @pytest.mark.slow
 @on_stage(Probe)
