@@ -1,7 +1,7 @@
 """Remembers which keys have lately vanished with their sessions, and whether those had expired.
 
 A holder that was killed may have sent a request to another system just before. If its session has expired, that request has had a
-lifetime to finish. If it was closed, as after a proven death, it has not. So the next holder of such a key may want to wait.
+lifetime to finish. If it was closed, as after a proven death, it has not. So the next holder of a lock waits.
 
 This is one node's own observation, by its own clock. No decision about ownership depends on it.
 """
@@ -27,7 +27,6 @@ class Endings:
     def __init__(self, clock: Clock) -> None:
         self.replays = True
         self._clock = clock
-        self._since = clock.monotonic()  # it has missed no ending from then on
         self._tidy_at = inf
         self._last_revision = 0
         self._revisions: dict[
@@ -35,14 +34,9 @@ class Endings:
         ] = {}  # that have ended sessions: when, and whether by expiry
         self._keys: dict[bytes, tuple[float, bool]] = {}  # likewise
 
-    def closed_at(self, key: bytes, *, has_vanished: bool = False) -> float:
-        """When the key has vanished with a session that had not expired; -inf if it has not.
-
-        If the caller knows that it `has_vanished` with a session, an ending that this node has missed counts as late as possible.
-        """
-        if key not in self._keys:
-            return self._since if has_vanished else -inf
-        at, has_expired = self._keys[key]
+    def closed_at(self, key: bytes) -> float:
+        """When the key has vanished with a session that had not expired; -inf if it has not, or this node has missed it."""
+        at, has_expired = self._keys.get(key, (-inf, False))
         return -inf if has_expired else at
 
     def applied(self, command: bytes, outcome: Outcome) -> None:
@@ -70,10 +64,6 @@ class Endings:
             self._keys = _later(self._keys, now - KEPT_S)
             self._tidy_at = now + KEPT_S
 
-    def skipped(self) -> None:
-        """A snapshot has replaced entries."""
-        self._since = self._clock.monotonic()
-
     def adopt(self, other: "Endings") -> None:
         """Take over what another copy of the store has seen."""
         self._revisions = other._revisions | self._revisions
@@ -95,7 +85,7 @@ def lifetime_s(store: object) -> float:
     return timing.session_ttl_s
 
 
-def delayed_until(store: object, key: bytes, *, has_vanished: bool = False) -> float:
+def delayed_until(store: object, key: bytes) -> float:
     """One lifetime after `Endings.closed_at`. A store in memory knows of no deaths, and nor does a user's own."""
     endings: Endings | None = getattr(store, "endings", None)
-    return -inf if endings is None else endings.closed_at(key, has_vanished=has_vanished) + lifetime_s(store)
+    return -inf if endings is None else endings.closed_at(key) + lifetime_s(store)

@@ -279,7 +279,7 @@ def test_a_loop_that_has_raised_starts_again_without_the_wait():
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("fault", ["crash", "isolate"])
 @pytest.mark.parametrize("kind", [Loop, LongJob])
-def test_an_expired_session_has_given_the_time_already(kind, fault, store):
+def test_work_waits_after_an_expiry_because_its_predecessor_may_have_run_until_then(kind, fault, store):
     async def main():
         async with cluster(kind, store=store) as sim:
             await running(kind)
@@ -288,7 +288,7 @@ def test_an_expired_session_has_given_the_time_already(kind, fault, store):
             while any(one.session == owner for one in sim.node(other).store.peek_range(OWNERS).value):
                 expired = sim.now
                 await sim.run_for(0.01)
-            assert await WORLD.next_start_s(expired) < AT_ONCE_S
+            assert LIFETIME_S <= await WORLD.next_start_s(expired) < LIFETIME_S + AT_ONCE_S
 
     simulate(main)
 

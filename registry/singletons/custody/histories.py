@@ -170,7 +170,7 @@ class Histories:
         """For a shard without an owner."""
         stored = self.stored(name)
         if stored.node is not None:
-            return Ending.LOST
+            return Ending.INTERRUPTED
         return stored.ending if stored.fence else Ending.CALM
 
     def _stamped(self, state: Missing) -> Missing:

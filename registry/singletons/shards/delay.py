@@ -1,35 +1,28 @@
 """Keeps a loop or a job from starting while a request of its interrupted predecessor may be in flight: for one session lifetime.
 
 A node knows what it has cancelled itself. For the next owner, the shard's history says how the last ownership has ended. That holds for
-the whole shard, and counts from the takeover, because clocks may differ. If the session has ended, `consensus/endings.py` says whether
-it has expired, which has taken a lifetime already.
+the whole shard, and counts from the takeover, because clocks may differ. An ownership that has ended with its session counts as
+interrupted, because a cut-off node works until just before the expiry.
 """
 
 from collections import OrderedDict
 from math import inf
 
-from quorate.consensus.endings import delayed_until, lifetime_s
-from quorate.registry.records.keys import OWNERS
+from quorate.consensus.endings import lifetime_s
 from quorate.registry.records.singleton_records import Ending
 
 from .site import Site
 
 
 class Delay:
-    """That of the shard `name`, whose last ownership had this `ending`. It lasts through restarts, until another node is the owner."""
+    """That of a shard whose last ownership had this `ending`. It lasts through restarts, until another node is the owner."""
 
     __slots__ = ("_by_key", "_for_all", "_site")
 
-    def __init__(self, site: Site, name: bytes, ending: Ending) -> None:
+    def __init__(self, site: Site, ending: Ending) -> None:
         self._site = site
         self._by_key: OrderedDict[bytes, float] = OrderedDict()  # when the waits end, in order
-        match ending:
-            case Ending.CALM:
-                self._for_all = -inf
-            case Ending.INTERRUPTED:
-                self._for_all = site.now() + lifetime_s(site.store)
-            case Ending.LOST:
-                self._for_all = delayed_until(site.store, OWNERS + name, has_vanished=True)
+        self._for_all = -inf if ending is Ending.CALM else site.now() + lifetime_s(site.store)
 
     def interrupted(self, key: bytes) -> None:
         """A loop or a job of this object was cancelled or killed just now."""

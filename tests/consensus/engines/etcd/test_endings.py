@@ -24,7 +24,7 @@ def test_only_the_keys_of_a_closed_session_count_as_closed():
             await cluster.crash(expires)
             await cluster.until(lambda: not witness.peek_range(b"").value)
             assert witness.endings.closed_at(b"closed") > -inf
-            assert witness.endings.closed_at(b"expired", has_vanished=True) == -inf
+            assert witness.endings.closed_at(b"expired") == -inf
 
     servers.program("etcd")
     run(main())
