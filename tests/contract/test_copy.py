@@ -1078,11 +1078,10 @@ async def test_a_merge_that_waits_first_ends_beside_checkpoints_in_a_row(stage):
     assert all(notes(stage, one.key) == ["merge"] for one in stage.subjects)
 
 
-@pytest.mark.parametrize("timeout_s", [None, 0.02])
 @on_stage(Ahead)
-async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merge(stage, timeout_s):
+async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merge(stage):
     with stage.slow_writes(0.3):
-        await stage.tell("save_later", timeout_s)
+        await stage.tell("save_later", None)
         await stage.sim.run_for(0.55)
         stage.sim.pause(FIRST)
         await stage.sim.run_for(1)
@@ -1091,6 +1090,36 @@ async def test_a_given_state_that_was_never_assigned_is_not_taken_back_in_a_merg
     stage.sim.resume(FIRST)
     await stage.sim.run_for(20)
     assert await stage.ask("read") == stage.all_are({"given": 1, "n": 1})
+
+
+@on_stage(Ahead)
+async def test_a_given_state_whose_caller_gave_up_is_taken_back_before_a_later_cut(stage):
+    with stage.slow_writes(0.2):
+        await stage.tell("save_later", 0.1)
+        await stage.sim.run_for(1.5)
+    stage.sim.isolate(FIRST)
+    await stage.sim.run_for(CUT_S)
+    assert await stage.ask("read") == stage.all_are({})
+
+
+class Impatient(Merges):
+    async def run(self):
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0.25):
+                    await self.checkpoint({**self.counts, "n": self.counts["n"] + 1})
+                    self.add()
+            await asyncio.sleep(0.1)
+
+
+@on_stage(Impatient)
+async def test_given_states_that_time_out_hold_no_reply_back(stage):
+    await stage.tell("read")
+    with stage.slow_writes(0.5):
+        await stage.sim.run_for(10)
+        asked = begin(stage, "read")
+        await stage.sim.run_for(1)
+        assert asked.done()
 
 
 class SeldomAhead(Ahead):
@@ -1441,6 +1470,21 @@ def test_in_a_grace_the_disk_has_the_last_changes_of_a_task():
             assert await ask("read") == counted
 
     simulate(main)
+
+
+class StopsAhead(Ahead):
+    waits_for_store = False
+
+
+@on_stage(StopsAhead)
+async def test_the_write_of_a_given_state_does_not_delay_the_parking(stage):
+    await stage.tell("add")
+    await stage.tell("save_later", None)
+    node = stage.sim.node(FIRST)
+    stage.sim.isolate(FIRST)
+    await stage.until(lambda: not node.store.session.valid())
+    await stage.sim.run_for(1)
+    assert node.singletons.parked() == len(stage.subjects)
 
 
 class Rests(Merges):

@@ -153,7 +153,7 @@ class Copy:
         self._is_planned = False  # a visit
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
-        self._checkpoints: tuple[asyncio.Task[None], ...] = ()  # the writes of given states
+        self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
         self._attempts = 0  # checkpoints of the present state that need the lock
         self._uncopied: tuple[()] | list[_Waiting] = ()
         self._unsaved: tuple[()] | list[Answer] = ()
@@ -610,24 +610,18 @@ class Copy:
             self.renew(is_whole)  # or checkpoints in a row would keep those answers waiting
         if is_own:
             self._follow(data if self.has_work else None)
-        loop, is_direct = self._lease.site.kernel.loop, False
-        result: asyncio.Future[Exception | None] = loop.create_future()
+        task = self._lease.site.task(self._write_given(data, write))
+        self._checkpoints += (task,)
+        self.is_held = True
+        is_direct = False
 
-        async def carry_out() -> None:
-            """It goes on if the caller is cancelled, because the write may have happened. `ended` runs right before the caller."""
-            failure: Exception | None = ClaimLost(self._one.term, self._one.fence)
-            try:
-                failure = await self._write_given(data, write)
-            finally:
-                loop.call_soon(ended, failure, context=Context())
-                if not result.done():
-                    result.set_result(failure)
-
-        def ended(failure: Exception | None) -> None:
+        def ended(_: object) -> None:
             self._checkpoints = tuple(one for one in self._checkpoints if one is not task)
             self.is_held = bool(self._checkpoints)
-            if failure is not None and is_own and cell.last_message() is message:
-                self._before_step, self._is_harmless = None, False  # the copy may lack its changes
+            if task.cancelled() or task.result():
+                self._is_wanted = True  # the store may have a state that is never assigned
+                if is_own and cell.last_message() is message:
+                    self._before_step, self._is_harmless = None, False  # the copy may lack its changes
             if self.data is data and not self._lease.valid():
                 self.spoil()  # the state is never assigned, so the memory would undo it in a merge
             if not is_direct:
@@ -638,12 +632,10 @@ class Copy:
         async def rest() -> None:
             nonlocal is_direct
             is_direct = asyncio.current_task() is caller
-            if error := await result:
+            if error := await task:
                 raise error
 
-        task = self._lease.site.task(carry_out())
-        self._checkpoints += (task,)
-        self.is_held = True
+        task.add_done_callback(ended, context=Context())
         return rest
 
     async def _write_given(self, data: bytes, write: _Write) -> Exception | None:
@@ -820,6 +812,8 @@ class Copy:
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.cancel()
+        for task in self._checkpoints:
+            task.cancel()
         self._fail_unsaved()
 
     async def settle(self) -> None:
