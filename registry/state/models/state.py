@@ -45,7 +45,7 @@ from .stored_table import StoredTable
 from .table import Table
 from .table_field import Assignments, TableField, TableFields
 from .templates import Admission, Template, dismiss_visitors, is_in_use, mark_visitors, mark_watched
-from .unknown import Census, UnknownFields, census, only_name, require_kept
+from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
 
@@ -782,8 +782,7 @@ class ModelState:
             trip = RoundTrip(unchanged, self._plain, self._warn)
             fields = self._checked_fields(names, values, trip)
             checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
-            if self._unknown.any:
-                require_kept(self._growth(fields, checked))
+            before = census(self._snapshots()) if self._unknown.any else None
             places = None
             if trip.shares or self._homes:
                 places = {place: one.snapshot for place, one in self._places().items() if not one.supplied}
@@ -802,6 +801,11 @@ class ModelState:
                 self._homes = homes_after(self._homes, places, self._snapshots())
             if self._outdated:
                 self._outdated.readmit(ids_in(self._snapshots()))
+            if before is not None:
+                growth = census(self._snapshots())
+                growth.update(early)
+                growth.subtract(before)
+                self._unknown.warn_of_dropped(growth)
         for field, assigned, encoded in drafts:
             field.snapshot.accept(assigned)
             field.store(encoded, changes)
@@ -811,20 +815,6 @@ class ModelState:
             self._complete(changes)
         self._early = None
         return changes
-
-    def _growth(
-        self,
-        fields: list[tuple[str, Snapshot, dict[bytes, bytes]]],
-        rows: list[tuple[TableField, bytes, Row]],
-    ) -> Census:
-        """By what a commit of these fields and rows, and of the deleted rows, changes the census."""
-        replaced = [one.source.known.get(key) for one, key, _ in rows]
-        deleted = [one.source.known.get(key) for one in self._tables.values() for key in one.rows.deleted]
-        growth = census([snapshot for _, snapshot, _ in fields] + [row.snapshot for _, _, row in rows])
-        growth.update(self._early)
-        growth.subtract(census(self._fields[name].snapshot for name, _, _ in fields))
-        growth.subtract(census(row.snapshot for row in replaced + deleted if row is not None))
-        return growth
 
     def _accept_early(self, table: TableField, key: bytes, changes: Changes) -> bool:
         """Take the change of a row, unless `forget` may have to restore it for the program. Returns whether it can be released."""

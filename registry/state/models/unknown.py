@@ -3,7 +3,7 @@
 They belong to the object that was loaded, and follow it wherever it moves in the state. A renamed field stays under the name
 at which it was found, and a new value gets the oldest name. So the former code finds both.
 
-Nothing tells a copy of a dataclass from an unrelated new value. So a copy gets no unknown fields, and saving it in place of the original is refused.
+Nothing tells a copy of a dataclass from an unrelated new value. So a copy gets no unknown fields, and saving it warns.
 """
 
 import sys
@@ -28,17 +28,6 @@ Census = Counter[tuple[type, tuple[str, ...]]]  # see `Snapshot.census`
 
 def census(snapshots: Iterable[Snapshot]) -> Census:
     return Counter(one for snapshot in snapshots for one in snapshot.census)
-
-
-def require_kept(growth: Census) -> None:
-    """Raise `Unstorable` if a commit removes an object that has unknown fields, and adds one of its class that has none."""
-    for (kind, names), count in growth.items():
-        if names and count < 0 < growth[kind, ()]:
-            raise Unstorable(
-                f"a new {kind.__qualname__} replaces one with the stored fields {list(names)!r:.200}, which this code does not "
-                "declare, so they would be lost. Change the value in place, or declare those fields. If no version needs them, "
-                "raise state_version, and drop them in upgrade"
-            )
 
 
 def only_name(found: Sequence[str], default: str) -> str:
@@ -92,6 +81,17 @@ class UnknownFields:
         if subject not in self._warned:
             self._warned += (subject,)
             self._warn(text)
+
+    def warn_of_dropped(self, growth: Census) -> None:
+        """Warn if a commit removes an object that has unknown fields, and adds one of its class that has none."""
+        for (kind, names), count in growth.items():
+            if names and count < 0 < growth[kind, ()]:
+                self.warn_once(
+                    (kind, names),
+                    f"has replaced a {kind.__qualname__} with a new one, which drops the stored fields {list(names)!r:.200} that this "
+                    "code does not declare. To keep them, declare them, or change the value in place instead of copying it as "
+                    "dataclasses.replace() does",
+                )
 
     def prune(self) -> None:
         """Forget the objects that nothing else refers to."""
@@ -166,6 +166,12 @@ class UnknownFields:
             vars(owner)[UNKNOWN] = rest
             return
         self.by_id[id(owner)] = owner, rest
+        if shape is not None and shape.frozen and rest.fields:
+            self.warn_once(
+                type(owner),
+                f"has stored fields that the frozen dataclass {type(owner).__qualname__} lacks: {list(rest.fields)!r:.200}. They are "
+                "kept, but dataclasses.replace() drops them. Declare them, or remove frozen=True and change it in place",
+            )
 
 
 def _members(stored: Any, loaded: Any) -> Iterable[tuple[Any, Any]]:

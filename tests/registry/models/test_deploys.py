@@ -1,7 +1,7 @@
 """Two versions of a model share one stored state."""
 
 import asyncio
-from dataclasses import dataclass, field, make_dataclass, replace
+from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated
 from uuid import UUID, uuid4
 
@@ -68,12 +68,12 @@ def test_unknown_fields_survive_model_copy_and_are_not_shown():
     assert new.loaded().x == New("Ada", 500)
 
 
-def test_a_frozen_dataclass_with_unknown_fields_is_not_replaced():
-    old = make_dataclass("Old", [("name", str)], frozen=True)
-    former = (new := storing(New, New("ada", 500))).deployed(holding(old))
-    with pytest.raises(EncodeError, match="credit"), former.message() as state:
-        state.x = replace(state.x, name="Ada")
-    assert new.loaded().x == New("ada", 500)
+def test_unknown_fields_of_a_frozen_dataclass_warn_of_replace():
+    former = storing(New, New("ada", 500)).deployed(
+        holding(make_dataclass("Old", [("name", str)], frozen=True))
+    )
+    former.loaded()
+    assert "['credit']" in former.warnings[0]
 
 
 def test_unknown_keys_of_a_typed_dict_survive():

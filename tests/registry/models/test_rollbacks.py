@@ -111,8 +111,8 @@ def test_a_renamed_table_keeps_its_stored_name_also_in_an_upgrade():
 
 @pytest.mark.parametrize("mapping", [dict, Table])
 @pytest.mark.parametrize("slots", [False, True])
-def test_a_copy_that_drops_a_newer_field_is_refused(mapping, slots):
-    noted = make_dataclass("Line", [("n", int), ("note", str, "")])
+def test_a_copy_that_drops_a_newer_field_warns(mapping, slots):
+    noted = make_dataclass("Line", [("n", int), ("note", str)])
     line = make_dataclass("Line", [("n", int)], slots=slots)
     with (new := Stored(holding(mapping[int, noted], mapping()))).message() as state:
         state.x.update({key: noted(1, "gift") for key in range(3)})
@@ -121,8 +121,9 @@ def test_a_copy_that_drops_a_newer_field_is_refused(mapping, slots):
         state.x[3], state.x[4] = state.x.pop(1), line(1)
     with old.message() as state:
         state.x.pop(2)
-    with pytest.raises(EncodeError, match=r"\['note'].* in place"), old.message() as state:
-        state.x[0] = replace(state.x[0], n=5)
+    assert old.warnings == []
     with old.message() as state:
-        state.x[0].n += 1
-    assert dict(new.loaded().x) == {0: noted(3, "gift"), 3: noted(1, "gift"), 4: noted(1, "")}
+        state.x[0] = replace(state.x[0], n=5)
+    (warning,) = old.warnings
+    assert "['note']" in warning
+    assert "in place" in warning
