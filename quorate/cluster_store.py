@@ -171,7 +171,7 @@ def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster
         refuse_missing_slashes(store)
         raise ConfigError(
             f"unknown store {only_scheme(store)!r}: use raft, memory, pysyncobj, or an address such as "
-            "etcd://10.0.0.1:2379/name, postgresql://db/app or sqlite:///var/lib/app/quorate.db"
+            "etcd://10.0.0.1:2379/name, postgresql://db/app or sqlite:///var/lib/app/quorate.db. A Path means SQLite too"
         )
     if voters or cluster:
         what = "voters" if voters else "cluster"

@@ -112,6 +112,10 @@ class Singletons:
         refused: Callable[[Exception], None] = lambda error: None,
         opener: Opener | None = None,
     ) -> None:
+        def refuse(error: Exception) -> None:
+            self._router.refuse(error)
+            refused(error)
+
         offer = partial(
             MemberRecord,
             weight=weight,
@@ -121,7 +125,7 @@ class Singletons:
             draining=draining,
             library=library,
             passes_on=passes_on,
-            refused=refused,
+            refused=refuse,
         )
         parts = self._parts = Parts(
             node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s, labels.version

@@ -159,10 +159,20 @@ async def test_a_class_that_is_exported_late_is_refused_too(services):
     await services.add("a", old, 7, 1, entity=True)
     await services.deploy("a", class_at("app.Rates", name="rates"))
     new = (node := services.sim.node("a")).export(class_at("app.Account"))
-    with pytest.raises(quorate.QuorateError):
+    with pytest.raises(quorate.DoesNotStart, match="new to the store"):
         await services.add("a", new, 7, 2, entity=True)
     with pytest.raises(NodeDied, match="new to the store"):
         await services.sim.start("a", node.ready())
+
+
+def test_a_refused_node_that_stays_open_fails_its_calls_with_the_cause(tmp_path):
+    async def add(cls):
+        async with quorate.Node(store=tmp_path / "q.db", exports=[cls]) as node:
+            await node.entity(cls, 7).within(60).call(cls.add, 1)
+
+    asyncio.run(add(class_at("app.Wallet")))
+    with pytest.raises(quorate.DoesNotStart, match="new to the store"):
+        asyncio.run(add(class_at("app.Account")))
 
 
 @pytest.mark.long

@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from quorate import CookieError, CookieMismatch, Node
+from quorate.consensus import StoreStopped
 from quorate.consensus.store import Terms
 from quorate.core import AdminClient
 
@@ -81,6 +82,21 @@ def test_a_cookie_that_others_can_read_is_refused(file):
     (cookie := start_once(file)).chmod(0o644)
     with pytest.raises(CookieError, match=f"chmod 600 {cookie}"):
         start_once(file)
+
+
+def test_a_node_whose_cookie_is_refused_takes_no_part_and_says_why(file, caplog):
+    start_once(file).write_text("")
+
+    async def main():
+        async with Node(store=file, **PATIENT) as node:
+            assert isinstance(await node.failed(), CookieError)
+            with pytest.raises(CookieError):
+                await node.ready()
+            with pytest.raises(StoreStopped, match="delete it"):
+                await node.store.sessions()
+
+    asyncio.run(main())
+    assert "delete it" in caplog.text
 
 
 def test_a_damaged_cookie_is_refused(file):

@@ -187,7 +187,7 @@ def running_reminder() -> Reminder | None:
 async def _cannot_call(server: Any, delivery: Due, cause: str) -> None:
     """Keep the reminder for a version of the class that can handle it."""
     reminder, name = delivery.reminder, delivery.reminder.title
-    error = f"cannot call {type(server).__qualname__}.{reminder.method}: {cause:.200}"
+    error = f"cannot call {type(server).__qualname__}.{reminder.method}: {cause:.600}"
     if error != reminder.error or reminder.tries % LOG_EACH == 0:
         delivery.deliveries.log(reminder.key).error(
             "the reminder %r of %r %s. It is kept, and tried again within a minute. If you have renamed or changed the "
