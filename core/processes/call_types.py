@@ -53,7 +53,7 @@ class CallTypes:
         server = getattr(self._find(to), "server", None) if type(to) is Pid else None
         if not self._exports.is_explicit(type(server)):
             return False
-        self.can_send(method.__qualname__, args, kwargs or {})
+        self.encoded(method.__qualname__, args, kwargs or {})
         return True
 
     def returned(self, method: Any, result: object) -> object:
@@ -64,18 +64,22 @@ class CallTypes:
             self._warn(method.__qualname__, "would lose its result", error)
         return result
 
-    def can_send(self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
-        """Whether the arguments of a local call could be sent to another node. If not, this warns."""
+    def encoded(
+        self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> tuple[bytes, list[bytes]] | None:
+        """The arguments of a local call, encoded, and their attachments. If they cannot be sent, this warns and returns None."""
+        attachments: list[bytes] = []
         try:
             try:
-                self._codec.encode_attached([[*args], {**kwargs}], [], "arguments")
+                return self._codec.encode_attached(
+                    [[*args], {**kwargs}], attachments, "arguments"
+                ), attachments
             except EncodeError:
                 self._codec.encode_call(args, kwargs)  # its error names the argument
                 raise
         except (EncodeError, TooLarge) as error:
             self._warn(called, "would fail", error)
-            return False
-        return True
+            return None
 
     def _warn(self, called: str, what: str, why: object) -> None:
         """Log that a call behaves differently from another node, once for each method and `what`."""

@@ -1,7 +1,7 @@
 """The arguments of a message to an object on the sender's own node. The object may move, so they should behave as from any node.
 
-So the object gets copies: its state would otherwise share objects with the sender. Arguments that cannot be sent are passed on,
-with a warning.
+So the object gets copies: its state would otherwise share objects with the sender. Arguments that cannot be sent get a warning,
+and only a class with a model gets copies of their containers.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,19 +9,21 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
+from quorate.core import DecodeError
 from quorate.core.processes.kernel import Kernel
+from quorate.core.values.inferred_types import has_model
 from quorate.registry.description import description_of
 
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})  # need neither a copy nor a check
 
 
 class LocalArguments:
-    """Each node has one. `copier` loads the function that returns a deep copy of a value."""
+    """Each node has one. `copier` loads the function that returns a deep copy of a value, for classes with a model."""
 
     def __init__(self, kernel: Kernel, copier: Callable[[], Callable[[Any], Any]]) -> None:
         self._copier = copier
+        self._codec = kernel.codec
         self._types = kernel.call_types
-        self._unsendable: set[str] = set()  # methods that have had their warning
 
     @cached_property
     def _copy(self) -> Callable[[Any], Any]:
@@ -34,12 +36,15 @@ class LocalArguments:
 
         If `kind` is None, the class cannot run here. Then the message waits for an owner elsewhere.
         """
-        if kind is not None and method in description_of(kind).methods:
-            self._check(f"{kind.__qualname__}.{method}", args, kwargs)
-        with suppress(RecursionError):  # they cannot be sent either
-            args, kwargs = self._copy((args, dict(kwargs)))
+        if kind is None or has_model(kind):
+            if kind is not None:
+                self._types.encoded(f"{kind.__qualname__}.{method}", args, kwargs)
+            with suppress(RecursionError):  # they cannot be sent either
+                args, kwargs = self._copy((args, dict(kwargs)))
+        elif method in description_of(kind).methods:
+            encoded = self._types.encoded(f"{kind.__qualname__}.{method}", args, kwargs)
+            if encoded is not None:
+                with suppress(DecodeError):  # the validator of a type may refuse what the program has built
+                    copies, kwargs = self._codec.decode_attached(*encoded)
+                    args = tuple(copies)
         return args, kwargs
-
-    def _check(self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
-        if called not in self._unsendable and not self._types.can_send(called, args, kwargs):
-            self._unsendable.add(called)

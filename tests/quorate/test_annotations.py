@@ -195,6 +195,17 @@ def test_a_class_without_a_model_shares_no_argument_with_a_local_caller(method, 
     assert warnings(caplog) == []
 
 
+def test_a_local_argument_with_cycles_is_passed_on_as_it_is():
+    async def story(node):
+        lists = [[] for _ in range(20)]
+        for one in lists:
+            one += lists
+        await node.entity(Cart, "ada").call(Cart.empty, lists)
+        assert lists == []
+
+    run(story)
+
+
 class Basket(pydantic.BaseModel):
     receipts: list[Receipt] = []
     history: quorate.Table[int, Item]
