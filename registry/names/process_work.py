@@ -1,6 +1,6 @@
 """Ends the tasks, threads and commands of a process that has had a strong name, when that process exits.
 
-Without this, the loop that a leader has started would keep running beside the next leader.
+Without this, the loop that a leader has started would keep running beside the next leader. The name is removed only after that work.
 
 A process gets its name late, often after its `__init__` has started a task. So from the first such name on, this node lists the tasks
 of all its processes. Those from before are looked up once. A task that is older than the name has no gate, and is only cancelled.
@@ -35,6 +35,7 @@ class ProcessWork:
         self._session = session
         self._named: dict[int, OwnedWork | None] = {}  # None until it has started something
         self._unnamed: dict[int, dict[asyncio.Task[Any], None]] = {}
+        self._ends: dict[int, asyncio.Future[None]] = {}  # of work that somebody waits for
         self._watches = False
         kernel.exit_hooks.append((self._named, self._process_down))
 
@@ -60,6 +61,14 @@ class ProcessWork:
         cell = self._kernel.find(pid)
         if cell is not None and cell.state != ALIVE and (work := self._named.get(pid.serial)) is not None:
             work.cancel_tasks()
+
+    def end_of(self, pid: Pid) -> asyncio.Future[None] | None:
+        """The end of the work of a process of this node that has exited. None if nothing is left of it."""
+        if self._named.get(pid.serial) is None:
+            return None
+        if pid.serial not in self._ends:
+            self._ends[pid.serial] = self._kernel.loop.create_future()
+        return self._ends[pid.serial]
 
     def __call__(self, constructor: Callable[..., Any], steps: Any, **options: Any) -> Any:
         """Create a task that a process has started."""
@@ -121,6 +130,8 @@ class ProcessWork:
 
     def _forget(self, serial: int) -> None:
         del self._named[serial]
+        if (end := self._ends.pop(serial, None)) is not None:
+            end.set_result(None)
 
 
 def _is_object(cell: Cell) -> bool:

@@ -65,6 +65,34 @@ def test_the_tasks_of_a_loser_do_not_wait_for_its_terminate():
     play(scenario)
 
 
+class Tidy(GenServer):
+    def __init__(self, done):
+        self.task = asyncio.create_task(self.work(done))
+
+    async def work(self, done):
+        try:
+            await forever()
+        finally:
+            await done.wait()
+
+
+@pytest.mark.parametrize(("where", "waits"), [("a", True), ("c", True), ("c", False)])
+def test_the_next_owner_gets_the_name_after_the_cleanup_of_the_last(where, waits):
+    async def scenario(names):
+        tidy = await names.nodes["c"].start(Tidy, done := asyncio.Event())
+        claim = await names["c"].register("x", tidy)
+        names.nodes["c"].exit(tidy.pid, "kill")
+        await turns()
+        taking = asyncio.create_task(names[where].register("x", names.sleeper(where), wait=waits))
+        await names[where].register("other", names.sleeper(where))
+        await turns()
+        assert not claim.valid() and not taking.done()
+        done.set()
+        assert (await taking).fence > claim.fence
+
+    play(scenario)
+
+
 def test_a_process_that_is_only_notified_keeps_its_tasks():
     async def scenario(names):
         tasks = []
