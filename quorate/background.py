@@ -368,6 +368,7 @@ class BackgroundNode(SyncClient):
             )
 
     def _exit(self) -> None:
+        self._is_exiting = True
         try:
             self._warn_if_brief()
             self.stop()

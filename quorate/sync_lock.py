@@ -1,8 +1,10 @@
 """A lock for code outside of the node's event loop: in a thread, or on another loop."""
 
 import asyncio
+import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Protocol, cast
 
 from quorate.consensus.node_session import NodeSession
@@ -20,6 +22,8 @@ from .node import Node
 
 class _Client(Protocol):
     """See `SyncClient`."""
+
+    _is_exiting: bool
 
     def _running(self) -> tuple[Node, LoopThread]: ...
     def _if_running(self) -> tuple[Node, LoopThread] | None: ...
@@ -58,8 +62,8 @@ class SyncClaim:
         """Like `Claim.leased`, for any thread. A resumption is counted before it gives a lease, so the count is read last."""
         return self._session.peek() == self._session_id and self._session.resumptions == self._resumptions
 
-    async def _acquire(self, on_lost: Callable[[], object]) -> None:
-        self._claim = claim = await self._lock._acquire(self._holder, on_lost)
+    async def _acquire(self, on_lost: Callable[[], object], is_awaited: Callable[[], bool] = bool) -> None:
+        self._claim = claim = await self._lock._acquire(self._holder, on_lost, is_awaited)
         self.name, self.fence = claim.name, claim.fence
         self._session_id, self._resumptions = claim.session_id, claim.resumptions
         self._successor = lambda: claim.successor
@@ -122,9 +126,8 @@ class SyncLock:
         claim = SyncClaim(node, thread, lock, block if block.task is None else block.thread)
         block.gives_way = claim._gives_way
         try:
-            thread.run(
-                unless_nested(node.kernel, lock._key, lock.name, claim._acquire(lambda: None), blocking=True)
-            )
+            acquiring = claim._acquire(lambda: None, partial(self._delays_exit, block.thread))
+            thread.run(unless_nested(node.kernel, lock._key, lock.name, acquiring, blocking=True))
             block.begin()
             self._sync_blocks[block] = claim
         except BaseException:
@@ -132,6 +135,11 @@ class SyncLock:
             claim._drop()
             raise
         return claim
+
+    def _delays_exit(self, thread: threading.Thread) -> bool:
+        """Whether the program is ending, and Python is going to wait for this thread. Its block would then go on without the lock."""
+        is_joined = thread.is_alive() and not thread.daemon and thread is not threading.main_thread()
+        return self._client._is_exiting and is_joined
 
     def _ending_block(self) -> SyncBlock:
         """There are several only after a loss. A generator may end in another context than it has begun in."""
