@@ -1,7 +1,6 @@
-"""Remembers which keys have lately vanished with their sessions, and whether those had expired.
+"""Remembers which keys have lately vanished with their sessions.
 
-A holder that was killed may have sent a request to another system just before. If its session has expired, that request has had a
-lifetime to finish. If it was closed, as after a proven death, it has not. So the next holder of a lock waits.
+A holder that was killed or cut off may have sent a request to another system just before. So the next holder of a lock waits.
 
 This is one node's own observation, by its own clock. No decision about ownership depends on it.
 """
@@ -11,7 +10,6 @@ from math import inf
 
 from quorate.core import Clock
 
-from .state.commands import ExpireSessions, decode
 from .state.machine import Outcome
 from .store import Event, Timing
 
@@ -29,25 +27,22 @@ class Endings:
         self._clock = clock
         self._tidy_at = inf
         self._last_revision = 0
-        self._revisions: dict[
-            int, tuple[float, bool]
-        ] = {}  # that have ended sessions: when, and whether by expiry
-        self._keys: dict[bytes, tuple[float, bool]] = {}  # likewise
+        self._revisions: dict[int, float] = {}  # that have ended sessions, and when
+        self._keys: dict[bytes, float] = {}  # likewise
 
-    def closed_at(self, key: bytes) -> float:
-        """When the key has vanished with a session that had not expired; -inf if it has not, or this node has missed it."""
-        at, has_expired = self._keys.get(key, (-inf, False))
-        return -inf if has_expired else at
+    def vanished_at(self, key: bytes) -> float:
+        """When the key has vanished with a session; -inf if it has not, or this node has missed it."""
+        return self._keys.get(key, -inf)
 
-    def applied(self, command: bytes, outcome: Outcome) -> None:
+    def applied(self, outcome: Outcome) -> None:
         if outcome.closed:
-            self.ended(outcome.revision, has_expired=isinstance(decode(command), ExpireSessions))
+            self.ended(outcome.revision)
         self.seen(outcome.events)
 
-    def ended(self, revision: int, *, has_expired: bool) -> None:
+    def ended(self, revision: int) -> None:
         """Sessions have ended at this revision. The events of their keys follow."""
         now = self._clock.monotonic()
-        self._revisions[revision], self._last_revision = (now, has_expired), revision
+        self._revisions[revision], self._last_revision = now, revision
         self._tidy_at = min(self._tidy_at, now + KEPT_S)
 
     def seen(self, events: Sequence[Event]) -> None:
@@ -75,8 +70,8 @@ class Endings:
         self.replays = False
 
 
-def _later[K](endings: dict[K, tuple[float, bool]], than: float) -> dict[K, tuple[float, bool]]:
-    return {key: ending for key, ending in endings.items() if ending[0] > than}
+def _later[K](endings: dict[K, float], than: float) -> dict[K, float]:
+    return {key: ending for key, ending in endings.items() if ending > than}
 
 
 def lifetime_s(store: object) -> float:
@@ -86,6 +81,6 @@ def lifetime_s(store: object) -> float:
 
 
 def delayed_until(store: object, key: bytes) -> float:
-    """One lifetime after `Endings.closed_at`. A store in memory knows of no deaths, and nor does a user's own."""
+    """One lifetime after `Endings.vanished_at`. A store in memory knows of no deaths, and nor does a user's own."""
     endings: Endings | None = getattr(store, "endings", None)
-    return -inf if endings is None else endings.closed_at(key) + lifetime_s(store)
+    return -inf if endings is None else endings.vanished_at(key) + lifetime_s(store)

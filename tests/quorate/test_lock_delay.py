@@ -393,7 +393,7 @@ def test_a_lock_waits_after_a_proven_death(store, idempotent):
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("end", ["release", "cancel", "stop", "crash"])
-def test_a_lock_waits_after_nothing_else(store, end):
+def test_a_lock_also_waits_after_an_expiry_and_after_nothing_else(store, end):
     async def main():
         async with cluster(store=store) as sim:
             first = sim.start("n3", hold(sim.node("n3"), 2.5 if end == "release" else 1000))
@@ -412,7 +412,8 @@ def test_a_lock_waits_after_nothing_else(store, end):
                 while any(one.id == session for one in sim.node("n2").store.peek_sessions()):
                     ended = sim.now
                     await sim.run_for(0.01)
-            assert await WORLD.next_start_s(ended) < 1.5
+            waited_s = await WORLD.next_start_s(ended)
+            assert LIFETIME_S <= waited_s < LIFETIME_S + 1.5 if end == "crash" else waited_s < 1.5
 
     simulate(main)
 

@@ -223,11 +223,6 @@ def sign_key(session: int) -> bytes:
     return SIGNS + b"%x" % session
 
 
-def has_mark(sign: KeyValue) -> bool:
-    """Whether this record is the sign of life of a session that has expired."""
-    return sign.key.startswith(SIGNS) and sign.value != ALIVE
-
-
 def _record(opened: OpenSession) -> bytes:
     return pack([opened.holder, opened.creation, opened.ttl_s, opened.dir_id])
 

@@ -56,7 +56,7 @@ from .connection import Compacted, Connection
 from .groups import Groups
 from .lease_cost import warn_of_lease_cost
 from .mirror import Mirror
-from .sessions import Sessions, has_mark, infos_of, session_of
+from .sessions import Sessions, infos_of, session_of
 from .transactions import SESSIONS, Transactions, Txn, exists, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
@@ -409,17 +409,13 @@ class EtcdStore:
         if ended:  # before the events, so that their callbacks know what this node still has
             self._mirror.sessions_ended(ended)
             self._keeper.sessions_closed(ended)
-            self._note_endings([event for event in records if event.now is None])
+            for event in records:
+                if event.now is None and session_of(event.key):
+                    self.endings.ended(event.revision)
         if keys:
             self.endings.seen(keys)
             self._watches.dispatch(keys)
         self._look_for_leader()
-
-    def _note_endings(self, deleted: Sequence[Event]) -> None:
-        expiries = {one.revision for one in deleted if one.before is not None and has_mark(one.before)}
-        for event in deleted:
-            if session_of(event.key):
-                self.endings.ended(event.revision, has_expired=event.revision in expiries)
 
     def _leader_record(self) -> KeyValue | None:
         """A node without a session, or with one in jeopardy, may be cut off, so it knows no leader."""

@@ -105,7 +105,7 @@ class LogCopy:
 
     def _replayed(self, applied: Sequence[Applied]) -> None:
         for entry in applied:
-            self.endings.applied(entry.command, entry.outcome)
+            self.endings.applied(entry.outcome)
 
     def _swept(self, events: Sequence[Event]) -> None:
         self._on_swept(events)

@@ -1,4 +1,4 @@
-"""A node tells a session in etcd that has expired from one that was closed."""
+"""A node notices the keys that vanish with a session in etcd."""
 
 from math import inf
 
@@ -12,7 +12,7 @@ from .engine import start_etcd
 
 
 @pytest.mark.long
-def test_only_the_keys_of_a_closed_session_count_as_closed():
+def test_the_keys_of_a_closed_and_of_an_expired_session_count_as_vanished():
     async def main():
         async with start_etcd(3) as cluster:
             witness, closes, expires = cluster.stores
@@ -23,8 +23,9 @@ def test_only_the_keys_of_a_closed_session_count_as_closed():
             await closes.close()
             await cluster.crash(expires)
             await cluster.until(lambda: not witness.peek_range(b"").value)
-            assert witness.endings.closed_at(b"closed") > -inf
-            assert witness.endings.closed_at(b"expired") == -inf
+            assert witness.endings.vanished_at(b"closed") > -inf
+            assert witness.endings.vanished_at(b"expired") > -inf
+            assert witness.endings.vanished_at(b"other") == -inf
 
     servers.program("etcd")
     run(main())
