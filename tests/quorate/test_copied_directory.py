@@ -77,7 +77,8 @@ def test_an_old_copy_outvotes_no_write_and_joins_a_majority(monkeypatch):
     def balance(letters, amount=0):
         return run(post(voters, letters, amount, states="voters"))
 
-    balance("abc", 1)
+    balance("abc")
+    balance("ab", 1)  # so that b certainly has a replica
     copy("b", "backup")
     balance("ab", 100)
     shutil.rmtree("b")
