@@ -1487,6 +1487,26 @@ async def test_the_write_of_a_given_state_does_not_delay_the_parking(stage):
     assert node.singletons.parked() == len(stage.subjects)
 
 
+@on_stage(Merges)
+async def test_a_save_that_became_due_during_a_slow_one_follows_it_immediately(stage):
+    await stage.tell("add")
+    txn, answered = Lease.txn, asyncio.Event()
+
+    async def slow(*args):
+        result = await txn(*args)
+        await answered.wait()
+        return result
+
+    with patch.object(Lease, "txn", slow):
+        await stage.sim.run_for(5.5)
+        await stage.tell("add")
+        await stage.sim.run_for(6)
+    answered.set()
+    await stage.sim.run_for(1)
+    await kill(stage)
+    assert await stage.ask("read") == stage.all_are({"n": 2})
+
+
 class Rests(Merges):
     idle_after_s = 0.5
 

@@ -100,6 +100,7 @@ class Copy:
         "_has_changed",
         "_is_current",
         "_is_dirty",
+        "_is_due",
         "_is_halfway",
         "_is_harmless",
         "_is_planned",
@@ -151,6 +152,7 @@ class Copy:
         self._is_current = False  # the last `renew` has taken a copy
         self._is_wanted = False  # the next copy is due, and so is its save
         self._is_planned = False  # a visit
+        self._is_due = False  # another write, after the one that is under way
         self.is_over = False
         self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
         self._checkpoints: tuple[asyncio.Task[Exception | None], ...] = ()  # the writes of given states
@@ -690,6 +692,7 @@ class Copy:
 
     def _write_soon(self) -> "asyncio.Task[None] | None":
         """Returns the task that saves the copy, unless there is nothing to wait for."""
+        self._is_due = self._writer is not None
         if self._writer is None and self._can_write():
             self._writer = self._lease.site.task(self._write_all())
         return self._writer
@@ -699,7 +702,8 @@ class Copy:
         lease = self._lease
         try:
             while await lease.persist(self._write):
-                if not (self._can_write() and (self._unsaved or self._replies_wait)):
+                is_due, self._is_due = self._is_due, False
+                if not (self._can_write() and (is_due or self._unsaved or self._replies_wait)):
                     return
             self._fail_unsaved()
         finally:
