@@ -75,8 +75,8 @@ def _later[K](endings: dict[K, float], than: float) -> dict[K, float]:
 
 
 def lifetime_s(store: object) -> float:
-    """That of a session. A user's own `Store` does not state it."""
-    timing: Timing = getattr(store, "timing", None) or Timing()
+    """That of a session, unless the store has a `usual_timing` that it has stretched. A user's own `Store` states neither."""
+    timing: Timing = getattr(store, "usual_timing", None) or getattr(store, "timing", None) or Timing()
     return timing.session_ttl_s
 
 

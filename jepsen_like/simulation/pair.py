@@ -48,6 +48,7 @@ class _Node(SimNode):
     async def _open_store(self, links: Links) -> MemoryStore:
         store = self.backend.connect(self.name, self.creation, self.runtime.clock)
         store.capabilities = Capabilities(lasting=True)
+        store.usual_timing = Timing()  # or an interrupted loop would wait for a day
         return store
 
     def _warn_of_lost_majority(self) -> None:

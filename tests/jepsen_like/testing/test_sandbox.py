@@ -322,3 +322,20 @@ def test_mistakes_name_their_cure():
             items(box)
     with pytest.raises(RuntimeError, match="closed"):
         box.advance(1)
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_an_interrupted_loop_waits_as_long_as_with_the_default_preset(crash):
+    starts = []
+
+    @quorate.only_one("poll")
+    async def poll(own):
+        starts.append(own.fence)
+        await asyncio.Event().wait()
+
+    with quorate.Sandbox(poll) as box:
+        box.advance(seconds=1)
+        box.restart(crash=crash)
+        assert len(starts) == 1
+        box.advance(seconds=quorate.Timing().session_ttl_s)
+        assert len(starts) == 2
