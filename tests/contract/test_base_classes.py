@@ -277,9 +277,12 @@ async def test_a_durable_gets_its_own_checkpoint_at_each_start(stage):
     assert await stage.ask("read") == stage.all_are(["killed", "rolling"])
 
 
-@on_stage(DurableProbe)
+@on_stage(Probe)
 async def test_an_object_that_retires_as_a_singleton_leaves_no_durable_state(stage):
     await stage.tell("save", "old")
+    rebase(stage, Converts)
+    await stage.deploy("stopped")
+    await stage.tell("save", "new")
     rebase(stage, Probe)
     await stage.deploy("stopped")
     await stage.tell("close")

@@ -86,6 +86,7 @@ def test_a_merge_does_not_wait_for_a_long_job(kind):
     async def main():
         async with staged([one := subject_of(kind, HasLongJob)]) as stage:
             await begin_work(stage, "read")
+            await stage.sim.run_for(4)  # the job waits for its interrupted predecessor
             stage.world.rings.clear()
             stage.sim.heal()
             await stage.sim.run_for(15)

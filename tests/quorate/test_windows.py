@@ -84,7 +84,7 @@ from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 url = "sqlite:///C%3A%5Capp%5Cq.db"
 print(sqlite_path(url), flush=True)
 with patch("os.path.isfile", return_value=True), patch("os.access", return_value=True):  # as 0.5.0 has left it
-    print(sqlite_path(url))
+    print(sqlite_path(url.replace("///", "////")))
 """
 READS_EARLY = """
 import asyncio, socket
