@@ -37,6 +37,7 @@ def test_a_second_scheduler_takes_over_and_a_beat_that_wakes_up_sends_nothing(tm
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.nightly
 def test_a_web_application_is_valid_while_its_leader_is_cut_off(tmp_path: Path) -> None:
     page = (DOCS / "integrations.md").read_text()
     save_program(page, "shop.py", tmp_path)

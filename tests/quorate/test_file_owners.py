@@ -111,6 +111,7 @@ def test_root_may_seal_and_release_a_volume(folder, voter):
 
 
 @pytest.mark.parametrize("name", ["data", "q.db-nodes", ".quorate.cookie"])
+@pytest.mark.nightly
 def test_what_belongs_to_root_is_named_with_the_cure(folder, voter, name, monkeypatch):
     monkeypatch.delenv("QUORATE_COOKIE", raising=False)
     options = SQLITE if name == "q.db-nodes" else voter | {"cookie": None}

@@ -154,6 +154,7 @@ def machines(place: Path) -> Iterator[Machines]:
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.timeout(400)
+@pytest.mark.nightly
 def test_a_fourth_machine_replaces_one_whose_disk_is_gone_while_fifty_members_work(tmp_path: Path) -> None:
     with machines(tmp_path) as found:
         for number in range(3):

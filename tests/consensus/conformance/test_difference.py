@@ -200,5 +200,6 @@ def test_etcd_answers_like_them(half: int) -> None:
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.nightly
 def test_databases_answer_like_them(postgres):
     alike(SIMULATED, SQLITE, postgres)

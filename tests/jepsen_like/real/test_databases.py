@@ -113,6 +113,7 @@ def test_the_demo_holds_on_sqlite_and_leaves_the_file_alone(tmp_path, play):
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_demo_holds_on_postgresql_and_leaves_the_database_as_it_was(play):
     port = str(free_port())
     url = f"postgresql://test:secret@127.0.0.1:{port}/postgres"

@@ -111,6 +111,7 @@ def test_a_lost_write_and_an_unexplained_exit_are_convicted() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_run_goes_on_until_clients_are_served() -> None:
     record = run(f"{PLANTS}:SlowToRecover", "kill-all", 1.0, nodes=1)
     assert verdict(record, "evidence").valid, told(record)
@@ -139,6 +140,7 @@ def test_the_documented_command_runs_a_program_as_the_nodes(monkeypatch: pytest.
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_clients_without_a_node_reach_a_program_that_a_probe_has_found_ready() -> None:
     record = run(
         f"{PLANTS}:Pages",
@@ -152,6 +154,7 @@ def test_clients_without_a_node_reach_a_program_that_a_probe_has_found_ready() -
 
 @pytest.mark.long
 @pytest.mark.parametrize("exported", [True, False])
+@pytest.mark.nightly
 def test_only_the_program_runs_the_classes_of_a_workload(exported: bool) -> None:
     module = "tests.jepsen_like.real.rooms"
     options = "--name {name} --voters {cluster} --data-dir {data_dir} --listen-host {listen_host}"
@@ -174,6 +177,7 @@ def test_a_program_that_does_not_start_is_an_error_with_its_output() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_faults_that_miss_the_program_are_no_evidence_and_its_crash_at_sigterm_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +203,7 @@ def test_faults_that_miss_the_program_are_no_evidence_and_its_crash_at_sigterm_i
 @pytest.mark.parametrize(
     ("workload", "outcome"), [("BrokenChecker", "unknown"), ("AssertingChecker", "invalid")]
 )
+@pytest.mark.nightly
 def test_a_checker_that_fails_does_not_lose_the_run(workload: str, outcome: str) -> None:
     record = run(f"{PLANTS}:{workload}", "none", 0.5, nodes=1)
     assert record.outcome == outcome and len(record.history)
@@ -247,6 +252,7 @@ def briefly(report: Path) -> int:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_interrupts_of_the_checkers_and_of_the_report_do_not_lose_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -268,6 +274,7 @@ def test_interrupts_of_the_checkers_and_of_the_report_do_not_lose_the_run(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_one_interrupt_after_the_run_lets_the_checkers_finish(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -289,6 +296,7 @@ def test_one_interrupt_after_the_run_lets_the_checkers_finish(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_interrupts_end_a_workload_that_blocks_the_harness(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -141,6 +141,7 @@ def test_another_node_takes_nothing_from_a_node_at_a_breakpoint(debug, programs,
 
 
 @pytest.mark.parametrize("store", [SQLITE, "postgres", "voter"], indirect=True)
+@pytest.mark.nightly
 def test_the_next_start_takes_over_from_a_process_that_was_killed_at_a_breakpoint(debug, programs, store):
     first = stop_in_handler(debug, programs, store)
     first.kill()
@@ -152,6 +153,7 @@ def test_the_next_start_takes_over_from_a_process_that_was_killed_at_a_breakpoin
     assert "TWO OWNERS" not in second.output()
 
 
+@pytest.mark.nightly
 def test_a_process_that_is_paused_as_a_whole_loses_its_lease_as_always(debug, programs):
     first = stop_in_handler(debug, programs, SQLITE)
     os.killpg(first.pid, signal.SIGSTOP)
@@ -165,6 +167,7 @@ def test_a_process_that_is_paused_as_a_whole_loses_its_lease_as_always(debug, pr
     assert "added 2" not in first.output() and "TWO OWNERS" not in second.output()
 
 
+@pytest.mark.nightly
 def test_a_plain_job_has_the_terminal_and_outlasts_its_timeout_only_in_a_debugger(debug):
     node = debug("job", SQLITE)
     node.says(r"\(Pdb\)")

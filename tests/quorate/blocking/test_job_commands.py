@@ -35,6 +35,7 @@ ONCE = "-m", "quorate", "once", "sync", "--preset", "wan", "--cron", "0 0 29 2 *
 
 @pytest.mark.long
 @pytest.mark.parametrize("line", [("app.py",), (*ONCE, "--", sys.executable, "work.py")], ids=["def", "once"])
+@pytest.mark.nightly
 def test_a_child_that_hangs_is_ended_and_the_commands_show_and_steer_its_job(
     line: tuple[str, ...],
     programs: Programs,

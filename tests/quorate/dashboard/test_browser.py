@@ -417,6 +417,7 @@ class Album(Views, name="Album"):
         self.size = 2_000_000
 
 
+@pytest.mark.nightly
 def test_the_page_shows_parked_and_dropped_states(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack, async_playwright() as playwright:

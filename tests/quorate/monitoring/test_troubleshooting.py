@@ -355,6 +355,7 @@ async def the_clocks_differ(cluster: Cluster, patch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize("section", SECTIONS)
+@pytest.mark.nightly
 def test_the_commands_print_what_the_page_says(
     section: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -260,6 +260,7 @@ def test_the_times_are_those_of_a_watched_clock_at_unusual_changes(
 @settings(max_examples=500, deadline=None)
 @given(st.data())
 @pytest.mark.timeout(600)
+@pytest.mark.nightly
 def test_the_times_are_those_of_a_watched_clock_in_each_zone(data: st.DataObject) -> None:
     anywhere = st.tuples(st.sampled_from(zones()), st.integers(1980, 2045))
     check_against_the_oracle(data, *data.draw(st.sampled_from(UNUSUAL) | anywhere))
