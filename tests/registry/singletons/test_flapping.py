@@ -184,7 +184,9 @@ def test_the_history_does_not_grow_when_owners_leave_nothing() -> None:
                 sim.pause("n2", 5)
                 await sim.run_for(5)
                 assert await ref.within(20).call(Tally.read) == {}
-            assert len(sizes) <= 3, "without an entry, with one, and with one that knows of another"
+            assert len(sizes) <= 4, (
+                "the first; then without an entry, with one, and with one that knows of another"
+            )
 
     simulate(main)
 
