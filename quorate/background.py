@@ -8,6 +8,7 @@ In Django's tests, it has a private one for each test instead.
 """
 
 import asyncio
+import atexit
 import concurrent.futures.thread  # noqa: F401 -- see `Patches.before_exit`
 import encodings.idna  # noqa: F401 -- if the node's thread imported it during a fork, the child would wait for ever
 import logging
@@ -57,6 +58,7 @@ class NodeThread:
         self.closed = Latch()
         self.started_at = node.runtime.clock.monotonic()
         self._drain_s = drain_s
+        self.rests = Latch()  # it is closed, or stays only for the lock of another thread
         self._stop = asyncio.Event()
         self._stopping = threading.RLock()
         self._stopped = False
@@ -71,13 +73,19 @@ class NodeThread:
                 return
             self._stopped = True
             self.loop.submit(self._ask_to_stop())
-            if self.closed.wait(min((self._drain_s or 0) + CLOSE_S, threading.TIMEOUT_MAX)):
-                self.loop.end()
-            else:
+            if not self.rests.wait(min((self._drain_s or 0) + CLOSE_S, threading.TIMEOUT_MAX)):
                 log.error(
                     "%s has not stopped in time; its event loop may be blocked. Others take over when its session has expired",
                     self.node.name,
                 )
+            elif self.closed.is_set():
+                self.loop.end()
+            else:
+                atexit.register(self._end_after_threads)
+
+    def _end_after_threads(self) -> None:
+        if self.closed.wait(CLOSE_S):
+            self.loop.end()
 
     async def _ask_to_stop(self) -> None:
         self._stop.set()
@@ -96,6 +104,7 @@ class NodeThread:
         finally:
             self.opened.set()
             self.closed.set()
+            self.rests.set()
 
     async def _serve(self) -> None:
         try:
@@ -134,6 +143,7 @@ class BackgroundNode(SyncClient):
         self._threads: dict[int, NodeThread] = {}
         self._lock = ProcessLock()
         self._waited = False
+        self._is_exiting = False
         self._stopped = False
         self._owns_when_serving = False
         self._isolates = False  # whether Django's tests get private nodes
@@ -366,6 +376,11 @@ class BackgroundNode(SyncClient):
                 "the result. If it only makes calls, pass owns=False",
                 ", ".join(names),
             )
+
+    def _stays_for_threads(self) -> bool:
+        if self._is_exiting:
+            self._threads[os.getpid()].rests.set()  # those threads may wait for the end of the main one
+        return self._is_exiting
 
     def _exit(self) -> None:
         self._is_exiting = True

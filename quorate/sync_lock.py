@@ -23,8 +23,7 @@ from .node import Node
 class _Client(Protocol):
     """See `SyncClient`."""
 
-    _is_exiting: bool
-
+    def _stays_for_threads(self) -> bool: ...
     def _running(self) -> tuple[Node, LoopThread]: ...
     def _if_running(self) -> tuple[Node, LoopThread] | None: ...
 
@@ -139,7 +138,7 @@ class SyncLock:
     def _delays_exit(self, thread: threading.Thread) -> bool:
         """Whether the program is ending, and Python is going to wait for this thread. Its block would then go on without the lock."""
         is_joined = thread.is_alive() and not thread.daemon and thread is not threading.main_thread()
-        return self._client._is_exiting and is_joined
+        return is_joined and self._client._stays_for_threads()
 
     def _ending_block(self) -> SyncBlock:
         """There are several only after a loss. A generator may end in another context than it has begun in."""

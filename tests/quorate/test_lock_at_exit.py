@@ -2,13 +2,14 @@
 
 import subprocess
 import sys
+from subprocess import PIPE
 
 import pytest
 
 import quorate
 
 PROGRAM = """
-import pathlib, sys, threading, time, quorate
+import pathlib, sys, threading, quorate
 
 cluster = quorate.start(store=pathlib.Path(sys.argv[1]), processes=quorate.ProcessConfig(exit_deadline_s=0.05))
 held = threading.Event()
@@ -16,9 +17,8 @@ held = threading.Event()
 def work():
     with cluster.lock("invoices") as claim:
         held.set()
-        while claim.valid():
-            time.sleep(0.01)
-        print("the claim has ended", flush=True)
+        threading.main_thread().join()
+        print(claim.valid(), flush=True)
         sys.stdin.read()
 
 threading.Thread(target=work).start()
@@ -31,11 +31,12 @@ def test_the_block_of_a_thread_keeps_others_out_after_the_main_thread_has_ended(
     command = [sys.executable, "-c", PROGRAM, str(file := tmp_path / "q.db")]
     with (
         quorate.start(store=file) as cluster,
-        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program,
+        subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as program,
     ):
-        assert program.stdout.readline() == "the claim has ended\n"
+        assert program.stdout.readline() == "False\n"
         with pytest.raises(quorate.NameTaken), cluster.lock("invoices", wait_s=2, idempotent=True):
             pass
         program.stdin.close()
         with cluster.lock("invoices", wait_s=60):
             assert program.wait(60) == 0
+        assert "has not stopped in time" not in program.stderr.read()
