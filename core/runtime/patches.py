@@ -12,8 +12,10 @@ import atexit
 import gc
 import os
 import signal
+import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial, wraps
 from typing import Any, Self, cast
 
@@ -198,6 +200,16 @@ def at_every_fork(**hooks: Hook) -> bool:
     if forks := hasattr(os, "register_at_fork"):
         os.register_at_fork(**hooks)
     return forks
+
+
+@contextmanager
+def socket_functions_kept() -> Iterator[None]:
+    """Undo what the import of another library does to the functions that convert addresses."""
+    before = socket.inet_ntop, socket.inet_pton
+    try:
+        yield
+    finally:
+        socket.inet_ntop, socket.inet_pton = before
 
 
 def at_exit_of_forks(hook: Hook) -> None:

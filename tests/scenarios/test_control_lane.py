@@ -12,6 +12,7 @@ import pytest
 from quorate import cluster_store
 from quorate.consensus import Put, RaftStore, StoreChannel
 from quorate.consensus.engines.member.store import MemberStore
+from quorate.consensus.engines.pysyncobj.library import require_library
 from quorate.core import Channel, Links, NodeLost, Peer
 from quorate.jepsen_like import Simulation, simulate
 
@@ -175,7 +176,7 @@ def test_all_nodes_complete_their_writes_although_a_rate_cap_drops_large_frames(
     lane: Lane, store: str
 ) -> None:
     if store == "pysyncobj":
-        pytest.importorskip("pysyncobj")  # outside of the simulation, because the import reads a clock
+        require_library()  # outside of the simulation, because the import reads a clock
 
     async def main() -> None:
         async with Simulation(seed=1, nodes=4, members=1, store=store) as sim:

@@ -18,6 +18,7 @@ import crc32c
 
 from quorate.consensus.raft import NodeId, RaftConfig
 from quorate.core import ConfigError
+from quorate.core.runtime.patches import socket_functions_kept
 
 VERSION = "0.3.17"
 
@@ -188,7 +189,8 @@ def require_library() -> str:
         raise ConfigError("the store pysyncobj needs a package: pip install 'quorate[pysyncobj]'") from error
     if found != VERSION:
         raise _wrong_version(found)
-    original = find_spec("pysyncobj.syncobj")
+    with socket_functions_kept():  # its import replaces `inet_ntop` with one that works only on Windows
+        original = find_spec("pysyncobj.syncobj")
     assert original is not None and original.origin is not None
     return original.origin
 

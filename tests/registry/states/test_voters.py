@@ -15,6 +15,7 @@ from quorate import ConfigError, Fence, Node, QuorateError, TooLarge
 from quorate.cli.backup import _restore
 from quorate.cli.failures import CommandFailed
 from quorate.consensus import KeyValue, Overloaded
+from quorate.consensus.engines.pysyncobj.library import require_library
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.state.stores import journal, replica, tail, voters
 from quorate.registry.state.stores.journal import FLOOR, RECORDS, Progress
@@ -158,7 +159,7 @@ def test_every_acknowledged_change_survives_crashes_cuts_and_new_disks(seed: int
 @pytest.mark.parametrize("store", ["raft", pytest.param("pysyncobj", marks=pytest.mark.long)])
 def test_a_replica_behind_all_tails_copies_while_writes_go_on_and_is_not_ready_before(store: str) -> None:
     if store == "pysyncobj":
-        pytest.importorskip("pysyncobj")
+        require_library()
 
     async def main() -> None:
         async with cluster(store=store) as sim:

@@ -1,8 +1,11 @@
 """PySyncObj behind this engine keeps all promises of Raft, alone and in one group with the built-in implementation."""
 
+import socket
+
 import pytest
 
 from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
+from quorate.consensus.engines.pysyncobj.library import require_library
 from quorate.consensus.raft import Core, ProposalRefused, Raft, Refusal, Role
 from tests.consensus.raft.harness import ELECTION_S, Cluster
 from tests.consensus.raft.schedule import run
@@ -94,3 +97,8 @@ def test_the_voters_cannot_be_changed_but_others_can_receive_the_log() -> None:
     cluster["a"].change(type(members)(members.voters, learners=frozenset("d")), now)
     cluster.pass_time(1.0)
     assert cluster.values("d") == cluster.values("a")
+
+
+def test_the_import_leaves_the_socket_module_as_it_was():
+    require_library()
+    assert socket.inet_ntop(socket.AF_INET, bytes([127, 0, 0, 1])) == "127.0.0.1"

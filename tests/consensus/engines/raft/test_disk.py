@@ -20,6 +20,7 @@ from quorate.consensus import (
     open_data_dir,
 )
 from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
+from quorate.consensus.engines.pysyncobj.library import require_library
 from quorate.consensus.engines.raft.recovery import RaftStoreConfig
 from quorate.consensus.raft import Core, Raft
 from quorate.core import SYNC_LIMIT_S, ConfigError, DataDirError
@@ -172,7 +173,7 @@ def test_a_node_whose_log_was_cut_does_not_help_to_elect_a_leader_that_lacks_a_w
     """Only a and b have the write. The log of b loses it, and a is down."""
 
     if core is PySyncObjCore:
-        pytest.importorskip("pysyncobj")  # it cannot be imported in simulated time
+        require_library()  # it cannot be imported in simulated time
 
     async def main() -> None:
         world = World()
