@@ -8,7 +8,6 @@ In Django's tests, it has a private one for each test instead.
 """
 
 import asyncio
-import atexit
 import concurrent.futures.thread  # noqa: F401 -- see `Patches.before_exit`
 import encodings.idna  # noqa: F401 -- if the node's thread imported it during a fork, the child would wait for ever
 import logging
@@ -25,7 +24,7 @@ from quorate.consensus import NoQuorum
 from quorate.core import ConfigError
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.internals import CURE, lacking
-from quorate.core.runtime.patches import Patches, ProcessLock, free_sigterm, sigterm_is_free
+from quorate.core.runtime.patches import Patches, ProcessLock, after_threads, free_sigterm, sigterm_is_free
 from quorate.core.runtime.program import may_start_node
 from quorate.core.values.exports import is_pool
 from quorate.registry.description import description_of
@@ -81,7 +80,7 @@ class NodeThread:
             elif self.closed.is_set():
                 self.loop.end()
             else:
-                atexit.register(self._end_after_threads)
+                after_threads(self._end_after_threads)
 
     def _end_after_threads(self) -> None:
         if self.closed.wait(CLOSE_S):

@@ -12,7 +12,6 @@ import atexit
 import gc
 import os
 import signal
-import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -203,13 +202,18 @@ def at_every_fork(**hooks: Hook) -> bool:
 
 
 @contextmanager
-def socket_functions_kept() -> Iterator[None]:
-    """Undo what the import of another library does to the functions that convert addresses."""
-    before = socket.inet_ntop, socket.inet_pton
+def attribute_kept(owner: object, name: str) -> Iterator[None]:
+    """Undo what another library does to an attribute during the block."""
+    before = getattr(owner, name)
     try:
         yield
     finally:
-        socket.inet_ntop, socket.inet_pton = before
+        setattr(owner, name, before)
+
+
+def after_threads(hook: Hook) -> None:
+    """Call `hook` at the exit, when Python has waited for the program's threads."""
+    atexit.register(hook)
 
 
 def at_exit_of_forks(hook: Hook) -> None:

@@ -18,7 +18,7 @@ import crc32c
 
 from quorate.consensus.raft import NodeId, RaftConfig
 from quorate.core import ConfigError
-from quorate.core.runtime.patches import socket_functions_kept
+from quorate.core.runtime.real import socket_module_kept
 
 VERSION = "0.3.17"
 
@@ -189,7 +189,7 @@ def require_library() -> str:
         raise ConfigError("the store pysyncobj needs a package: pip install 'quorate[pysyncobj]'") from error
     if found != VERSION:
         raise _wrong_version(found)
-    with socket_functions_kept():  # its import replaces `inet_ntop` with one that works only on Windows
+    with socket_module_kept():
         original = find_spec("pysyncobj.syncobj")
     assert original is not None and original.origin is not None
     return original.origin

@@ -84,6 +84,7 @@ async def test_force_waits_for_the_session_of_a_holder_that_does_not_respond(
     getattr(sim, fault)("n4")
     assert await release(sim, blocks.claims[0].fence, force=True, wait_s=0) == "held"
     assert await release(sim, blocks.claims[0].fence, force=True) == "released"
+    await sim.run_for(3.5)  # the next holder waits for the last requests of this one
     assert await blocks.valid() == [False, True]
 
 
