@@ -53,8 +53,8 @@ LIMITS = {
     "remote call to an entity": Limit(recorded=67, budget=70),
     "write of a Durable, one voter": Limit(recorded=369, budget=400),
     "registration, one voter": Limit(recorded=294, budget=300),
-    "routed write with a model": Limit(recorded=159, budget=190),
-    "transfer with a model": Limit(recorded=508, budget=550),
+    "routed write with a model": Limit(recorded=179, budget=190),
+    "transfer with a model": Limit(recorded=573, budget=550),
 }
 
 
