@@ -18,6 +18,7 @@ import pytest
 import typer.main
 from hypothesis import HealthCheck, settings
 
+from tests.matrices import leave_to_the_night
 from tests.modelled import give_models
 from tests.servers import require_in_ci
 
@@ -44,8 +45,10 @@ def pytest_configure() -> None:
     require_in_ci()
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` reads the marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Begin with the slow tests, so that no worker is still busy with one when the others are done."""
+    leave_to_the_night(items)
     items.sort(key=lambda item: item.get_closest_marker("slow") is None)
 
 

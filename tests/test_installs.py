@@ -45,7 +45,7 @@ class Installation:
     def __init__(self, package: str | Path, folder: Path) -> None:
         self._python, self._folder = folder / "venv/bin/python", folder / "work"
         run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=folder)
-        run(*PIP, "--python", self._python, "install", "--no-compile", package, *REQUIREMENTS, folder=folder)
+        run(*PIP, "--python", self._python, "install", package, *REQUIREMENTS, folder=folder)
         self._folder.mkdir()
         run("cp", "-R", *COPIED, self._folder, folder=ROOT)
         imported = run(self._python, "-c", "import quorate; print(quorate.__file__)", folder=self._folder)

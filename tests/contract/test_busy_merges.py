@@ -204,6 +204,7 @@ async def test_a_busy_object_that_is_cut_off_in_a_merge_counts_each_change_once(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("returns", [True, False])
 @pytest.mark.parametrize("key", ["singleton/Works", "entity/Works"])
 @on_stage(Works)

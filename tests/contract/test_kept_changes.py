@@ -152,6 +152,7 @@ class FailsBesideASavingTask(Terminates):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_stage(ChangesAndFails, FailsBesideASavingTask)
 async def test_the_repeats_of_a_failing_merge_leave_none_of_its_changes(stage):
     stage.world.broken = "merge"
@@ -234,6 +235,7 @@ async def stop_with_unmerged(stage, *, paused, drain_s=10):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(("pause_s", "drain_s"), [(0, 10), (0, 0), (700, 10)])
 @on_stage(NeedsThePeer)
 async def test_a_node_without_a_disk_leaves_unmerged_states_in_the_store(stage, caplog, pause_s, drain_s):

@@ -32,6 +32,7 @@ async def kill_and_return(stage, times):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_stage(Merges)
 async def test_the_history_does_not_grow_with_kills(stage):
     await kill_and_return(stage, MISSING_LIMIT + 2)
@@ -40,6 +41,7 @@ async def test_the_history_does_not_grow_with_kills(stage):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_stage(NeedsThePeer)
 async def test_earlier_kills_do_not_stop_an_object_whose_merge_waits(stage):
     only(stage, key := "singleton/NeedsThePeer")
@@ -76,6 +78,7 @@ async def test_a_deleted_state_stays_deleted_if_its_node_leaves_it_in_the_store(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_stage(Terminates)
 async def test_a_state_that_was_merged_is_not_reported_when_a_later_one_expires(stage, caplog):
     only(stage, key := "singleton/Terminates")
@@ -98,6 +101,7 @@ def upgraded(cls):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_used", [True, False])
 @on_stage(Merges)
 async def test_a_state_of_a_later_version_waits_for_an_owner_that_can_read_it(stage, caplog, is_used):

@@ -187,6 +187,7 @@ class WaitsForThePeer(NeedsThePeer, Seldom):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_stage(WaitsForThePeer)
 async def test_a_large_state_whose_merges_have_failed_is_offered_as_soon_as_a_small_one(stage):
     only(stage, key := "singleton/WaitsForThePeer")
@@ -220,6 +221,7 @@ class StartsOnlyOnce(Seldom):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_stage(Ticks, StartsOnlyOnce)
 async def test_an_object_that_keeps_its_partition_takes_nothing_over_twice(stage):
     stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]

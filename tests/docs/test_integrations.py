@@ -13,6 +13,7 @@ from .reader import reading
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_second_scheduler_takes_over_and_a_beat_that_wakes_up_sends_nothing(tmp_path: Path) -> None:
     page = tmp_path / "schedulers.md"
     rules = (DOCS / "rules-integrations.md").read_text()

@@ -60,6 +60,7 @@ def rehearse_the_deploy(reader: Reader) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_a_rehearsal_finds_the_new_argument_of_the_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -51,6 +51,7 @@ def seconds(time: str) -> int:
     return 3600 * hour + 60 * minute + second
 
 
+@pytest.mark.nightly
 def test_commands_reach_the_newest_connection_of_a_device(tmp_path: Path) -> None:
     with example("gateway.py", tmp_path) as reader:
         reader.type("python gateway.py serve")
@@ -74,6 +75,7 @@ def test_workers_take_a_lock_in_turn_and_a_dead_leader_has_a_successor(tmp_path:
         reader.type("kill $a")
 
 
+@pytest.mark.nightly
 def test_one_worker_of_three_polls_and_another_after_its_death(tmp_path: Path) -> None:
     with recipe("Run a loop", tmp_path) as reader:
         reader.type("uvicorn app:app --workers 3")

@@ -94,6 +94,7 @@ def test_a_client_that_reconnects_gets_what_it_missed_and_may_repeat_its_lines(s
     site.kill(second)
 
 
+@pytest.mark.nightly
 def test_a_board_beyond_one_reply_reaches_slow_clients_and_outlasts_all_servers(site: Site) -> None:
     first, second = site.serve(), site.serve("unasking")
     writer, slow, slow_and_unasking = site.join(first), site.join(first), site.join(second)

@@ -6,6 +6,7 @@ from .rounds import campaign
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(400)
 def test_no_bytes_crash_block_or_bloat_a_node() -> None:
     campaign(seed=1, seconds=60)

@@ -127,6 +127,7 @@ class Rare(SimpleWorkload):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("seeds", "code", "line"),
     [

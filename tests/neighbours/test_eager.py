@@ -21,5 +21,6 @@ def test_processes_and_pools_keep_their_contract():
     passes("-m", "not long", "tests/contract", "tests/quorate/pools/test_pools.py")
 
 
+@pytest.mark.nightly
 def test_a_name_has_one_owner():
     passes("-k", "not uvloop", *ONE_OWNER)

@@ -25,10 +25,12 @@ def output_of(*module):
     return ran.stdout
 
 
+@pytest.mark.nightly
 def test_a_name_has_one_owner():
     output_of("pytest", "-q", "--tb=short", *beside("tracers"), *ONE_OWNER)
 
 
+@pytest.mark.nightly
 def test_a_node_makes_no_spans_on_any_store_but_its_objects_do(tmp_path):
     async def spans(*addresses):
         async with Members(tmp_path, 1) as etcd:

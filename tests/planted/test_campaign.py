@@ -34,6 +34,7 @@ COSTLY = (
 
 @pytest.mark.parametrize("name", [*QUICK, *(pytest.param(one, marks=pytest.mark.nightly) for one in COSTLY)])
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(400)
 def test_the_campaign_finds_a_bug_within_a_few_seeds(name: str) -> None:
     found = search(name, SEEDS)

@@ -56,6 +56,7 @@ def test_the_list_has_every_bug(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(("bug", "code"), [(BUG, 1), ("none", 0)])
 def test_a_grandchild_has_the_bug_even_beside_another_package_named_tests(
     bug: str, code: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -106,6 +107,7 @@ def test_a_crash_of_the_planting_finds_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_tool_that_always_raises_the_alarm_has_no_score(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -44,6 +44,7 @@ def open_stream(address: str):
     return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(address, timeout=60)
 
 
+@pytest.mark.nightly
 def test_one_response_goes_on_when_the_owner_is_killed(agent: Programs) -> None:
     other = min({*"abc"} - {owner_of_the_session(agent)})
     with open_stream(url(agent, other, "/trip/second?question=Can+you+plan+my+trip%3F")) as response:
@@ -55,6 +56,7 @@ def test_one_response_goes_on_when_the_owner_is_killed(agent: Programs) -> None:
     assert end.startswith("event: done")
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(BROWSER is None, reason="Chromium is not installed")
 def test_the_page_goes_on_when_its_own_server_is_killed(agent: Programs) -> None:
     with sync_playwright() as playwright:

@@ -66,6 +66,7 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Programs]]:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_each_bot_connects_again_and_none_is_refused(start: Callable[..., Programs]) -> None:
     bots, nodes = start("bots.py", ["service", *"abc"]), {}
 
@@ -81,6 +82,7 @@ def test_each_bot_connects_again_and_none_is_refused(start: Callable[..., Progra
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_servers_of_the_document_show_the_same_lines(start: Callable[..., Programs]) -> None:
     document = start("document.py", [*"abc"])
     document.serving()
@@ -92,6 +94,7 @@ def test_the_servers_of_the_document_show_the_same_lines(start: Callable[..., Pr
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_servers_of_the_cron_count_the_same_orders(start: Callable[..., Programs]) -> None:
     cron = start("cron.py", [*"abc"])
     cron.serving()

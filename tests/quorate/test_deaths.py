@@ -112,6 +112,7 @@ def kill(node):
     node.wait()
 
 
+@pytest.mark.nightly
 def test_on_postgresql_only_a_death_frees_a_name_even_without_links(start):
     with servers.folder() as folder, servers.postgres(folder) as url:
         options = {"store": url, "topology": "none"}
@@ -127,6 +128,7 @@ def test_on_postgresql_only_a_death_frees_a_name_even_without_links(start):
         assert not is_free(witness, "paused") and not is_free(witness, "deleted")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["commanding", "calling", "forking"])
 def test_the_lease_applies_while_work_may_outlive_the_node(url, start, tmp_path, kind):
     (tmp_path / "runner.py").write_text(
@@ -149,6 +151,7 @@ def test_the_lease_applies_while_work_may_outlive_the_node(url, start, tmp_path,
         until(lambda: "no longer valid" in busy.output())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("store", ["raft", "sqlite", "postgresql"])
 def test_a_node_without_quick_takeover_leaves_no_proof_but_is_a_witness(request, start, store, tmp_path):
     if store == "raft":

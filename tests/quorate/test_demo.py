@@ -65,6 +65,7 @@ def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
 @pytest.mark.usefixtures("children_take_sigint")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_demo_that_is_ended_leaves_nothing_behind(tmp_path: Path, number: signal.Signals) -> None:
     command = start(tmp_path, "--plain")
     assert command.stdout is not None
@@ -81,6 +82,7 @@ def test_a_demo_that_is_ended_leaves_nothing_behind(tmp_path: Path, number: sign
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_step_that_cannot_be_finished_ends_the_demo_and_keeps_the_evidence(tmp_path, monkeypatch, capsys):
     async def wait(scene):
         await scene.until("the sun rises", lambda: False, within_s=0.1)

@@ -156,6 +156,7 @@ def test_no_two_voters_share_a_machine() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("ip", ["127.0.0.1", "::1"])
 def test_a_pod_with_a_database_passes_its_probes_and_serves_metrics(ip: str, tmp_path: Path) -> None:
     try:

@@ -87,6 +87,7 @@ def test_the_ledger_survives_the_death_of_its_node(tmp_path: pathlib.Path) -> No
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("program", ["pool.py", "connection.py", "ledger.py a"])
 def test_an_example_says_which_port_is_in_use_and_what_to_do(program: str, tmp_path: pathlib.Path) -> None:
     name, *arguments = program.split()
@@ -105,6 +106,7 @@ def test_an_example_says_which_port_is_in_use_and_what_to_do(program: str, tmp_p
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("program", ["pool.py", "connection.py", "ledger.py", "chat.py"])
 def test_an_example_says_what_is_wrong_with_its_arguments(program: str) -> None:
     ran = subprocess.run(
@@ -242,6 +244,7 @@ def chats() -> Iterator[ExitStack]:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_chat_shows_itself() -> None:
     ran = subprocess.run(
         [sys.executable, "-W", "error", "-X", "dev", str(CHAT), "demo", str(chat_ports())],
@@ -304,6 +307,7 @@ def test_however_a_connection_of_the_chat_ends_the_others_hear_of_it_and_go_on(c
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_users_of_both_nodes_of_the_chat_are_in_the_same_rooms_until_one_node_dies(chats: ExitStack) -> None:
     base = chat_ports()
     node_a, node_b = Chat("a", base, chats), Chat("b", base, chats)

@@ -85,6 +85,7 @@ def test_root_creates_all_files_of_sqlite_for_the_owner_of_the_folder(folder):
     assert count(folder, SQLITE) == "1"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("owner", "mode"), [(USER, 0o600), (0, 0o660)], ids=["owner", "group"])
 def test_root_may_use_a_restored_file_first(folder, owner, mode):
     assert count(folder, SQLITE) == "1"

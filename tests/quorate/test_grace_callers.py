@@ -76,6 +76,7 @@ class Boss(Tally, name="boss"):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("seconds", [4.5, 40])
 @pytest.mark.parametrize(("store", "preset"), [("sql", "lan"), ("raft", "lan"), ("sql", "wan")])
 def test_an_object_that_asks_others_outlasts_the_default_timeouts(store, preset, seconds):

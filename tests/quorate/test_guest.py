@@ -12,6 +12,7 @@ from tests.quorate.django.project import output_of
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_a_closed_node_leaves_the_process_as_it_was(tmp_path, loop):
     (tmp_path / "guest.py").write_text(Path(__file__).with_name("guest.py").read_text())

@@ -164,6 +164,7 @@ def test_a_long_window_shows_its_end(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_terminal_of_80_columns_is_not_overflown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("COLUMNS", raising=False)
     value = " ".join(f"word{n}" for n in range(40))

@@ -101,6 +101,7 @@ def test_files_of_one_name_get_a_page_each_and_an_index_with_the_worst_outcome()
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_commands_of_the_manual_work(capsys: pytest.CaptureFixture[str]) -> None:
     Path("history.edn").write_text(STALE_EDN)
     commands = re.findall(r"^    quorate (.*)$", PAGE.read_text().split("## Reports\n")[1], re.MULTILINE)

@@ -61,6 +61,7 @@ def test_seeds_that_are_valid_are_summed_up(capsys: pytest.CaptureFixture[str]) 
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_faults_are_counted_by_kind_with_those_that_bit(capsys: pytest.CaptureFixture[str]) -> None:
     main([*SHAKEN, "--seeds", "1,2", "--jobs", "1", "--json"])
     counted = json.loads(capsys.readouterr().out)["faults"]
@@ -97,6 +98,7 @@ def test_what_cannot_be_said_is_unknown(capsys: pytest.CaptureFixture[str]) -> N
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_worst_seed_decides(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     outcomes: dict[int, tuple[list[str], list[str]]] = {1: ([], []), 2: (["bad"], []), 3: ([], ["well"])}
 
@@ -136,6 +138,7 @@ def test_json_is_one_document(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_hashes_are_the_same_in_any_number_of_processes(capsys: pytest.CaptureFixture[str]) -> None:
     told = []
     for jobs in ("1", "2"):
@@ -183,6 +186,7 @@ def test_a_report_is_a_directory_with_pages_results_and_histories_that_can_be_ch
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_of_many_seeds_only_those_that_fail_have_a_page(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -199,6 +203,7 @@ def test_of_many_seeds_only_those_that_fail_have_a_page(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_what_fails_is_made_smaller_saved_and_repeated(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -218,6 +223,7 @@ def test_what_fails_is_made_smaller_saved_and_repeated(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_what_was_made_smaller_has_its_report_beside_the_others(tmp_path: Path) -> None:
     arguments = [*CALM, "--workload", "forbidding", "--seeds", "1", "--shrink", "--report", "out"]
     assert main(arguments) == INVALID
@@ -239,6 +245,7 @@ class Orders(RegisterWorkload):
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_workload_of_the_users_is_named_as_an_export_is(
     capsys: pytest.CaptureFixture[str], tmp_path: Path, jobs: str
 ) -> None:
@@ -319,6 +326,7 @@ def test_what_is_left_out_is_as_in_a_spec() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.usefixtures("children_take_sigint")
 @pytest.mark.parametrize("jobs", ["1", "2"])
 def test_ctrl_c_ends_it_and_says_how_far_it_got(jobs: str, tmp_path: Path) -> None:
@@ -339,6 +347,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_got(jobs: str, tmp_path: Path) -> No
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_terminal_of_80_columns_is_not_overflown() -> None:
     ours, theirs = os.openpty()
     termios.tcsetwinsize(theirs, (24, 80))

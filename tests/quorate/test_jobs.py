@@ -28,6 +28,7 @@ class Reports(quorate.Singleton[None]):
         raise ValueError("as asked")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))])
 def test_a_job_runs_at_most_once_or_at_least_once_under_faults(seed: int) -> None:
     sent: dict[str, list[int]] = {"once": [], "again": [], "fails": []}

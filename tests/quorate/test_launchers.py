@@ -123,6 +123,7 @@ before = signal.signal(signal.SIGTERM, handle)
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_children_of_multiprocessing_call_and_do_not_own(tmp_path: Path) -> None:
     main = """
 def work():
@@ -143,6 +144,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("store", ["postgres", "raft"])
 def test_a_forked_child_calls_with_the_other_stores(tmp_path: Path, store: str) -> None:
     main = """
@@ -205,6 +207,7 @@ def send(**_):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("command", "owners"),
     [("routes", ["False"]), ("run -p 0", ["True"]), ("run -p 0 --debug", ["False", "True"])],
@@ -220,6 +223,7 @@ def test_of_the_commands_of_flask_only_the_server_owns(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_flask_example_runs_its_loop_and_its_job_through_a_reload(tmp_path: Path) -> None:
     shutil.copy(ROOT / "examples/web/flask_app.py", tmp_path)
     port = run(free_port())
@@ -235,6 +239,7 @@ def test_the_flask_example_runs_its_loop_and_its_job_through_a_reload(tmp_path: 
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("how", ["", "--preload", "runserver"])
 def test_the_django_example_runs_its_job_and_counts_in_each_worker(tmp_path: Path, how: str) -> None:
     shutil.copytree(ROOT / "examples/web/django_site", tmp_path, dirs_exist_ok=True)

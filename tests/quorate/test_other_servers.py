@@ -95,6 +95,7 @@ def answers_of_workers(server, port):
     return list(pages.values())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "command",
     [
@@ -111,6 +112,7 @@ def test_under_gevent_an_owner_is_refused_with_the_cure(tmp_path, command):
         assert re.search("gevent has patched this process.*-k gthread.*owns=False", server.output())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "program",
     [
@@ -130,6 +132,7 @@ def test_under_gevent_a_call_is_refused_with_the_cure(tmp_path, program):
         assert re.search("started\n.*gevent has patched this process", script.output(), re.DOTALL)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("options", "warnings"),
     [("--master", 2), ("--master --threads 2", 2), ("--master --lazy-apps", 0)],
@@ -148,6 +151,7 @@ def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options, warnings):
         assert "Segmentation" not in server.output() and "Traceback" not in server.output()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "cure", ["--lazy-apps", "--py-call-uwsgi-fork-hooks", "--py-call-uwsgi-fork-hooks --threads 2"]
 )
@@ -223,6 +227,7 @@ with ThreadPoolExecutor() as other:
         assert server.output().count(LOST_THREADS) == (2 if thread else 0)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("options", "cure"),
     [
@@ -250,6 +255,7 @@ def test_a_class_that_replies_before_its_save_also_needs_the_hook_of_the_workers
         server.says(refusal, 2)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("to_all", [False, True], ids=["to the master", "to all processes"])
 @pytest.mark.parametrize("options", ["--master", "--master --threads 2 --lazy-apps"])
 def test_a_worker_of_uwsgi_that_is_in_a_request_at_sigterm_hands_over(tmp_path, options, to_all):
@@ -301,6 +307,7 @@ def application(environ, respond):
         assert NO_HANDOVER not in server.output()
 
 
+@pytest.mark.nightly
 def test_uwsgi_runs_a_blocking_job_without_a_request_also_after_a_reload(tmp_path):
     job = "import os, quorate\n@quorate.every(0.5)\ndef job(own): print('runs with', own.fence, flush=True)\n"
     start = "quorate.start(exports=[job], store='sqlite://' + os.path.abspath('q.db'), preset='wan'); application = print"

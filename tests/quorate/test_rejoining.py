@@ -71,6 +71,7 @@ def cluster(tmp_path, monkeypatch, capsys):
         yield cluster
 
 
+@pytest.mark.nightly
 def test_a_founder_that_has_founded_again_joins_without_a_restart_of_its_process(cluster):
     cluster.nodes["a"].end(signal.SIGKILL)
     shutil.rmtree(cluster.folder / "a")
@@ -104,6 +105,7 @@ def test_a_founder_that_has_founded_again_joins_without_a_restart_of_its_process
     assert "had founded a second cluster" in err and "Traceback" not in err
 
 
+@pytest.mark.nightly
 def test_a_voter_with_a_damaged_log_heals_itself(cluster):
     for number in range(10):
         cluster.ask("c", "ensure", f"ledger/{number}", "ledger.Ledger")

@@ -19,6 +19,7 @@ from .test_examples import EXAMPLES
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("faults", ["simulated", pytest.param("real", marks=pytest.mark.nightly)])
 def test_its_own_test_passes(faults: str, tmp_path: Path) -> None:
     shutil.copytree(EXAMPLES / "rooms", tmp_path, dirs_exist_ok=True)

@@ -245,6 +245,7 @@ def test_the_second_sigterm_stops_the_wait_and_ctrl_c_is_remembered() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_three_nodes_are_a_cluster_that_the_command_commands(
     names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -292,6 +293,7 @@ def test_three_nodes_are_a_cluster_that_the_command_commands(
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_cluster_grows_changes_its_voters_and_is_restored_from_a_backup(
     names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -99,6 +99,7 @@ def test_a_missing_or_unusable_folder_is_an_error(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_workers_of_uvicorn_are_scraped_as_one(tmp_path: Path) -> None:
     at = asyncio.run(free_address())
     page = (Path(__file__).parents[2] / "docs" / "rules-monitoring.md").read_text()

@@ -81,6 +81,7 @@ def test_a_source_refuses_nodes_until_it_is_released(kind, tmp_path, capsys):
     run(main())
 
 
+@pytest.mark.nightly
 @LONG
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_seal_also_stops_a_rollback_to_the_last_release(kind, tmp_path, tmp_path_factory):

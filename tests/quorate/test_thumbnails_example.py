@@ -39,6 +39,7 @@ def kill(processes: list[psutil.Process]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_runners_come_make_thumbnails_and_go(tmp_path: Path) -> None:
     shutil.copy(EXAMPLE, tmp_path)
     Image.new("RGBA", (640, 480), "red").save(file := BytesIO(), "PNG")

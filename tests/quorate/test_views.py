@@ -627,6 +627,7 @@ def test_duckdb_runs_the_same_queries_on_an_export(tmp_path, monkeypatch):
     assert found[1:] == [[(1, 24)], [("o7",)], [(17,)]]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("arguments", "cure"),
     [([], "either classes"), (["order"], "module:Class"), ([f"{__name__}:Untyped"], "Durable[Model]")],

@@ -198,6 +198,7 @@ def test_the_session_of_a_killed_member_ends_long_before_it_expires(tmp_path: Pa
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_voters_testify_for_each_other_and_give_up_without_a_majority(tmp_path: Path) -> None:
     ports = asyncio.run(free_ports(RealNetwork(), RealEntropy(), 3))
     names = [f"{app}@127.0.0.1:{port}" for app, port in zip("abc", ports, strict=True)]

@@ -128,6 +128,7 @@ def command(line):
     return f"from quorate.cli import main; sys.exit(main({line.split()}))"
 
 
+@pytest.mark.nightly
 def test_all_modules_but_those_of_real_runs_can_be_imported(windows):
     assert ended(windows(IMPORTS)) == ("", 0)
 
@@ -145,6 +146,7 @@ def test_the_example_of_the_readme_runs(windows, tmp_path):
     assert code == 0 and "[1, 2]" in said + rest and "Traceback" not in said + rest, said + rest
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -159,6 +161,7 @@ def test_states_outlast_their_node(windows, arguments):
     )
 
 
+@pytest.mark.nightly
 def test_seeds_run_in_several_processes(windows):
     said, code = ended(windows(command("jepsen sim --workload register --seeds 1..2 --jobs 2")))
     assert code == 0 and "2 seeds: 2 valid" in said, said
@@ -169,6 +172,7 @@ def test_a_sandbox_restarts_a_blocking_loop(windows, tmp_path):
     assert ended(windows(CRASHES)) == ("2\n", 0)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("dev", "counts", "words"),
     [(True, ["1", "2"], "poll does not run on this node"), (False, [], "QUORATE_DEV=1")],
@@ -199,6 +203,7 @@ def test_a_url_may_begin_with_a_drive(windows):
     assert ended(windows(code)) == ("C:/app/q.db\n", 0)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "code",
     [

@@ -7,6 +7,7 @@ from quorate.jepsen_like.simulation import Simulation, simulate
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [1, 2])
 def test_founders_that_were_replaced_come_back_without_their_directories_and_join(seed: int) -> None:
     async def main() -> None:

@@ -104,6 +104,7 @@ async def count_on(sim: Simulation, owner: str, caller: str) -> Ref[Count]:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @on_each_pair
 async def test_messages_arrive_in_order_and_a_monitor_hears_of_a_dead_node(
     sim: Simulation, a: str, b: str

@@ -193,6 +193,7 @@ def test_the_built_in_engines_answer_alike(half: int) -> None:
 @pytest.mark.parametrize("half", HALVES)
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 @pytest.mark.long
+@pytest.mark.nightly
 def test_etcd_answers_like_them(half: int) -> None:
     alike(PATIENT_ETCD)
 

@@ -535,6 +535,7 @@ def test_the_machine_does_what_the_naive_model_does(script: list[Command]) -> No
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_machine_does_what_the_naive_model_does_in_long_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine_module, "SWEEP_KEYS", 1)
     happened = Counter[str]()

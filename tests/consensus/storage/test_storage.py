@@ -229,6 +229,7 @@ async def catching_up(disk: SimDisk) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("life", [rolling, compacting, catching_up])
 def test_what_a_killed_process_left_is_made_durable_before_anything_is_built_on_it(life: Life) -> None:
     """The process is killed at any moment. Then the power fails at any moment of the next start. Nothing is lost."""

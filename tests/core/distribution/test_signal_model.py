@@ -36,6 +36,7 @@ def quiet() -> Iterator[None]:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @LOOPS
 def test_on_one_node_each_step_has_the_outcome_that_the_rules_say(loop: str) -> None:
     with Theatre(loop, one_node) as theatre:

@@ -75,6 +75,7 @@ def via(one, other):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @both_loops
 @pytest.mark.parametrize(("secured", "drops"), [(False, True), (True, False)])
 def test_messages_keep_their_order_through_changing_relays_and_on_the_way_back(

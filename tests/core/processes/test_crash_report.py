@@ -319,6 +319,7 @@ def test_what_a_finally_block_raises_is_reported_and_changes_no_reason(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_thousand_crashes_are_a_thousand_reports_and_the_node_goes_on(
     play: Play, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -219,6 +219,7 @@ def pairs_of(history: History) -> dict[tuple[str, str], list[Op]]:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("lie", ["lose", "twice", "swap", "late", "no gap"])
 @given(run=runs)
 def test_one_wrong_message_in_such_a_run_is_caught(lie: str, run: Run) -> None:

@@ -51,6 +51,7 @@ def test_what_a_real_object_answered_is_accepted(kind: str, rules: Rules, data: 
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("rules", RULES)
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=400)

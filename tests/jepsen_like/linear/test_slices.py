@@ -44,6 +44,7 @@ def test_the_window_has_only_the_operations_that_matter(shape: Shape, error: str
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
 def test_an_error_at_the_end_takes_few_more_steps_than_the_valid_history(shape: Shape) -> None:
     valid = check_linearizable(register(20_000, shape)[0], "cas-register")

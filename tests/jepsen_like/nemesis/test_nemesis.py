@@ -381,6 +381,7 @@ def test_a_fault_that_could_have_bitten_and_did_not_has_a_record_without_evidenc
 
 @pytest.mark.parametrize("seed", [2, 3, 4])
 @pytest.mark.long
+@pytest.mark.nightly
 def test_heal_all_ends_whatever_is_under_way(seed: int) -> None:
     async def body(sim: Simulation) -> None:
         before = state_of_faults(sim)
@@ -497,6 +498,7 @@ def test_faults_and_the_heal_are_noted_in_the_history() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(400)
 def test_the_same_plan_on_the_same_seed_does_the_same() -> None:
     def once() -> tuple[str, tuple[FaultRecord, ...]]:
@@ -517,6 +519,7 @@ def test_the_same_plan_on_the_same_seed_does_the_same() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.long
+@pytest.mark.nightly
 def test_random_plans_bite_and_heal(seed: int) -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(sim, plan(Stream(seed, "plan"), nodes=sim.names, time_s=30.0))

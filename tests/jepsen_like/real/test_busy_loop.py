@@ -17,6 +17,7 @@ async def is_hurried(node, expected: bool) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.real_cluster(nodes=1)
 def test_a_node_has_long_turns_in_a_row_until_the_fault_ends_also_after_a_restart(real_cluster, nemesis):

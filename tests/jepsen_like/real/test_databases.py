@@ -61,6 +61,7 @@ def assert_sound(record, kinds):
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.nightly
 def test_names_in_sqlite_survive_a_kill_and_a_cut_between_nodes_that_had_no_link(monkeypatch):
     monkeypatch.setattr("quorate.jepsen_like.real.runner.AFTER_S", 0.5)
     kinds = "kill-leader,partition-two"
@@ -69,6 +70,7 @@ def test_names_in_sqlite_survive_a_kill_and_a_cut_between_nodes_that_had_no_link
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.nightly
 def test_singletons_in_postgresql_survive_a_restart_and_a_standby_that_lacks_rows(monkeypatch):
     servers.program("initdb")
     servers.program("pgbouncer")

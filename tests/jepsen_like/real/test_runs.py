@@ -81,6 +81,7 @@ def test_singletons_survive_a_kill_and_a_partition(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("workload", "faults", "network"),
     [
@@ -97,6 +98,7 @@ def test_each_workload_is_valid(workload: str, faults: str, network: str) -> Non
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_stale_reads_are_convicted() -> None:
     record = run(f"{PLANTS}:StaleReads", "partition-one", 10.0, rate=60.0)
     assert verdict(record, "linearizable").outcome == "invalid", told(record)
@@ -104,6 +106,7 @@ def test_stale_reads_are_convicted() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_lost_write_and_an_unexplained_exit_are_convicted() -> None:
     record = run(f"{PLANTS}:Destructive", "none")
     assert "was acknowledged, and is lost" in verdict(record, "writes").problems[0]
@@ -118,6 +121,7 @@ def test_a_run_goes_on_until_clients_are_served() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_fault_without_an_effect_makes_the_run_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     async def do_nothing(self: ProxyNetwork, shapes: Mapping[Link, Shape]) -> None:
         pass
@@ -211,6 +215,7 @@ def test_a_checker_that_fails_does_not_lose_the_run(workload: str, outcome: str)
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_step_that_begins_after_the_end_of_its_lease_is_convicted() -> None:
     options = f"--workload {PLANTS}:Stalling --nodes 3 --time 14 --rate 40 --faults none".split()
     planted = [sys.executable, "-m", "tests.planted", "with", "gate-left-open", "--"]
@@ -237,6 +242,7 @@ def harness(report: Path) -> Iterator[tuple[subprocess.Popen[str], list[psutil.P
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_an_interrupted_run_is_unknown_and_leaves_nothing(tmp_path: Path) -> None:
     with harness(tmp_path) as (process, children):
         process.send_signal(signal.SIGINT)

@@ -49,6 +49,7 @@ def told(dom: str, name: str) -> str | None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.skipif(
     BROWSER is None, reason="no Chromium or Chrome is installed: the page's script cannot be run"

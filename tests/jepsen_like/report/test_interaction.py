@@ -76,6 +76,7 @@ def with_stories() -> RunRecord:
     return failed_trial().record
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("width", [390, 1200])
 def test_the_stories_of_a_failed_test_are_searched_by_message(
     with_stories: RunRecord, opened: Open, width: int
@@ -109,6 +110,7 @@ def test_a_repeat_does_not_look_like_a_second_run(with_repeats: RunRecord, opene
         page.locator("#stories").screenshot(path=f"{folder}/report-repeats.png")
 
 
+@pytest.mark.nightly
 def test_keys_and_the_pointer_zoom_and_filters_narrow(opened: Open) -> None:
     record = replace(synthetic_run(2000), logs={"n1": "elected\nlost a peer\n", "n2": "started\n"})
     page = opened(record)
@@ -149,6 +151,7 @@ def record() -> RunRecord:
     return found
 
 
+@pytest.mark.nightly
 def test_a_planted_bug_is_shown_with_its_window_its_orders_and_its_messages(
     record: RunRecord, opened: Open
 ) -> None:

@@ -90,6 +90,7 @@ def test_one_record_gives_one_page(record: RunRecord, text: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_page_is_the_same_whatever_the_hash_seed() -> None:
     program = (
         "import hashlib; from quorate.jepsen_like.report import render; "

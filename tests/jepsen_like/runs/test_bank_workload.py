@@ -15,6 +15,7 @@ def test_no_client_calls_a_guest_twice_or_pays_it():
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("store", ["raft", "sql"])
 def test_a_run_under_faults_is_valid_and_its_seed_repeats_it(store):
     spec = RunSpec("bank", nodes=3, seed=1, time_s=10, store=store)

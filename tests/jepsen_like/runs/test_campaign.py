@@ -86,6 +86,7 @@ def test_what_cannot_be_run_is_refused_before_anything_is(change: dict[str, obje
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_what_is_kept_of_a_run_depends_on_how_it_ended() -> None:
     (valid,), (bad,) = specs("registry", 1), specs("forbidding", 1)
     nothing, failing, everything = Keep("none"), Keep("failing", "failing"), Keep("all", "all", trace=True)
@@ -144,6 +145,7 @@ def test_log_records_are_left_out_and_come_back(caplog: pytest.LogCaptureFixture
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_runs_in_children_are_the_same_as_here() -> None:
     several = [replace(SPEC, seed=seed, faults="all", time_s=2.0) for seed in (1, 2, 3)]
     here = {result.spec.seed: result.summary for result in run_campaign(several)}
@@ -155,6 +157,7 @@ def test_runs_in_children_are_the_same_as_here() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_child_that_dies_costs_its_run_alone() -> None:
     results = {
         result.spec.seed: result.summary
@@ -173,6 +176,7 @@ def test_a_run_that_takes_too_long_is_ended_and_unknown() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("modules", [("no_such_module",), ()])
 def test_children_that_cannot_do_it_are_an_error_that_says_why(modules: tuple[str, ...]) -> None:
     with pytest.raises(WorkerError, match=r"no_such_module|unknown workload 'deadly'"):
@@ -180,6 +184,7 @@ def test_children_that_cannot_do_it_are_an_error_that_says_why(modules: tuple[st
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_children_end_in_the_middle_of_a_run_when_whoever_wanted_the_results_has_enough() -> None:
     several = [*specs("registry", 1), *specs("endless", 2, 3)]
     with Workers(2, keep=Keep(), modules=PLANTED, run_limit_s=600.0) as workers:

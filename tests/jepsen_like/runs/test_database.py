@@ -88,6 +88,7 @@ def test_a_seed_is_valid(workload: str, seed: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_failure_is_shrunk_to_its_fault() -> None:
     plan = (Fault(0.5, "database-slow", 0.5, (), 0.05), Fault(2.0, "database-restart-cut", 3.0, ("n1", "n2")))
     with era_opened_without_the_wait():

@@ -82,6 +82,7 @@ def test_a_session_that_is_lost_in_a_short_outage_is_found() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "spec",
     [

@@ -56,6 +56,7 @@ def test_the_saved_operations_of_a_run_with_fixed_classes_are_carried_out():
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("store", ["raft", "sql"])
 def test_a_run_merges_states_and_its_seed_repeats_it(store):
     cuts = ["partition-one", *["database-cut"] * (store == "sql")]

@@ -11,6 +11,7 @@ from quorate.registry.records.job_records import JobRecord, Run
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("remembered", "problem"),
@@ -47,6 +48,7 @@ def test_an_owner_has_to_go_on_where_the_last_one_has_stopped(
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("job", ["at most once", "skips"])
 def test_a_run_for_a_time_that_should_have_been_passed_over_is_found(
     job: str, monkeypatch: pytest.MonkeyPatch

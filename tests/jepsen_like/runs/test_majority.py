@@ -160,6 +160,7 @@ def test_two_nodes_that_a_third_connects_have_to_reach_each_other(relays, outcom
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(("complains", "outcome"), [(True, "valid"), (False, "invalid")])
 def test_a_node_that_only_the_database_reaches_has_to_give_up_its_objects(complains, outcome, monkeypatch):
     if not complains:

@@ -105,6 +105,7 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("episode", "kind", "mark"),
     [
@@ -157,6 +158,7 @@ def test_an_episode_reaches_its_branch(episode: str, kind: type[Diary], mark: st
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_database_that_takes_late_writes_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Database._store
 

@@ -41,6 +41,7 @@ def test_the_same_spec_gives_the_same_run() -> None:
     assert run(replace(SPEC, seed=12)).trace_hash != first.trace_hash
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("hash_seed", ["0", pytest.param("4711", marks=pytest.mark.long)])
 def test_another_process_with_other_hashes_gives_the_same_run(hash_seed: str) -> None:
     told = subprocess.run(
@@ -113,6 +114,7 @@ def test_the_command_says_what_is_not_at_its_default() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_run_in_which_clients_are_hardly_served_is_repeated_with_other_faults(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

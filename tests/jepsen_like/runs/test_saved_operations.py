@@ -32,6 +32,7 @@ def test_a_mistyped_operation_is_refused(workload, f, complaint):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("nodes", [1, 5])
 def test_whatever_a_workload_plans_is_accepted(nodes):
     for workload in WORKLOADS:

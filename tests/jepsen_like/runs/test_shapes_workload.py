@@ -59,6 +59,7 @@ def test_an_invalid_verdict_shows_the_shape_of_the_class_that_it_names():
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("store", ["raft", "sql"])
 def test_a_run_is_valid_and_its_seed_repeats_it(store):
     spec = RunSpec(workload="shapes", nodes=3, seed=1, time_s=10, store=store)

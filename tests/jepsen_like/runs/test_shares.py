@@ -16,6 +16,7 @@ def test_a_quarter_of_the_seeds_of_two_workloads_have_deploys() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_canary_and_a_rollback_keep_to_their_shares() -> None:
     record = run(SPEC)
     assert record.outcome == "valid", [str(verdict) for verdict in record.verdicts if not verdict]
@@ -23,6 +24,7 @@ def test_a_canary_and_a_rollback_keep_to_their_shares() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_placement_that_gives_everything_to_the_newest_nodes_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -89,6 +89,7 @@ def test_the_promises_hold_under_each_kind_of_fault_that_those_runs_lack() -> No
     assert tried.union(*(plans[spec] for spec in more)) == set(SIM_KINDS) - {"busy-loop"}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("workload", "store"), [("singletons", "sql"), ("handoff", "raft")])
 def test_the_promises_hold_while_a_busy_node_is_cut_off_and_restarted(workload: str, store: str) -> None:
     plan = (

@@ -23,6 +23,7 @@ def hashes() -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["0", "22"])
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(400)
 def test_another_process_does_the_same_in_both_orders_whatever_hashes_and_addresses_are(
     hash_seed: str,
@@ -39,6 +40,7 @@ def test_another_process_does_the_same_in_both_orders_whatever_hashes_and_addres
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_second_run_in_the_same_process_does_the_same() -> None:
     kept = storm.other_addresses(7)
     assert [storm.run(SEED, order)[0] for order in storm.ORDERS] == hashes()

@@ -62,6 +62,7 @@ def test_a_plain_function_and_a_test_without_seeds_are_refused() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_under_xdist_a_failing_seed_is_shrunk_and_reported_and_its_commands_replay_it(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(FAILING)
     code, output = run(f"{PYTEST} -n 2 --quorate-report=kept", tmp_path)
@@ -79,6 +80,7 @@ def test_under_xdist_a_failing_seed_is_shrunk_and_reported_and_its_commands_repl
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("plugin", "options"),
     [("pytest_asyncio", "-o asyncio_mode=auto"), ("anyio", "-p no:asyncio -o anyio_mode=auto")],
@@ -106,6 +108,7 @@ def test_the_entry_point_does_not_import_quorate_and_may_also_be_named_with_p(tm
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_replay_of_one_seed_names_the_goals_that_it_missed(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(PASSING)
     code, output = run(f"{PYTEST} -k simulated --quorate-seed=1", tmp_path)

@@ -173,6 +173,7 @@ async def test_template(sim):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", ["", "-n 1"])
 def test_the_summary_names_a_few_tests_for_each_kind_and_fails_none(tmp_path, options):
     (tmp_path / "test_game.py").write_text(TESTS)

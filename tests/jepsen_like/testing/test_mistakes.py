@@ -337,6 +337,7 @@ def test_a_wrong_workload_has_no_verdict(
     assert sentence in line
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("command", ["sim", pytest.param("run", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     ("workload", "code", "said"),
@@ -426,6 +427,7 @@ def test_a_wrong_draw_is_found_before_real_processes_start(capsys: pytest.Captur
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_wrong_workload_has_no_verdict_in_child_processes_either(capfd: pytest.CaptureFixture[str]) -> None:
     assert sim("NoPair", "--seeds", "1..2", "-j", "2") == NO_VERDICT
     (line,) = capfd.readouterr().err.splitlines()

@@ -180,6 +180,7 @@ def test_each_node_gets_the_new_version_and_then_the_old_one(rollback: bool, ver
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("new", "operation", "found"),
     [
@@ -231,6 +232,7 @@ async def add_phases_once(node: quorate.Node) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("operation", [limit_sockets, add_phases, add_phases_once])
 def test_a_refused_call_fails_the_seed_although_its_error_is_caught(operation: Any) -> None:
     trial = rehearse(WithPhases, operation, old=AlarmWithoutRing)
@@ -253,6 +255,7 @@ def test_a_type_that_only_its_module_renames_is_refused_with_the_cure(new: type)
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_an_added_field_is_rolled_back_under_the_old_name_but_not_after_a_move() -> None:
     kept, moved = quorate.Exports(), quorate.Exports()
     kept.export(WithAddedField)

@@ -62,6 +62,7 @@ def pytest_in(folder, options):
     return code, re.sub(r" at 0x\w+| in [\d.]+s.*|The seeds took.*\n", "", output.replace(str(folder), ""))
 
 
+@pytest.mark.nightly
 def test_verdicts_coverage_warnings_and_reports_are_those_of_one_process(tmp_path):
     alone, forked = tmp_path / "a", tmp_path / "b"
     code, output = pytest_in(alone, "")
@@ -119,6 +120,7 @@ async def test_a_seed_is_repeated_alone(sim, size):
 """
 
 
+@pytest.mark.nightly
 def test_seeds_that_share_a_fixture_or_a_file_get_the_verdict_of_one_process(tmp_path):
     (tmp_path / "test_sharing.py").write_text(SHARING)
     _, output = run("pytest -q -p pytest_quorate --quorate-jobs=2", tmp_path)
@@ -133,6 +135,7 @@ def test_a_wrong_number_of_jobs_is_refused(tmp_path, value):
     assert code == pytest.ExitCode.USAGE_ERROR and "must be auto, or a number of processes" in output
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("options", "is_named"), [("", True), ("--quorate-jobs=auto", False), ("--quorate-seed=1", False)]
 )

@@ -180,6 +180,7 @@ def test_a_valid_run_keeps_no_stories():
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("workload", ["bank", "streams"])
 def test_a_seed_runs_the_same_with_and_without_stories(workload, monkeypatch):
     def hash_of(*, explains):

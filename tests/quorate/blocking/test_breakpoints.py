@@ -127,6 +127,7 @@ def test_a_handler_goes_on_after_a_breakpoint_and_so_does_its_caller(debug, prog
     assert first.output().count("polls for") == 1
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("store", "dev"), [(SQLITE, "0"), ("postgres", "1")], indirect=["store"])
 def test_another_node_takes_nothing_from_a_node_at_a_breakpoint(debug, programs, monkeypatch, store, dev):
     first = stop_in_handler(debug, programs, store)

@@ -31,6 +31,7 @@ def test_the_command_of_a_run_that_times_out_is_gone_before_the_next_run(program
     assert "TWO OWNERS" not in node.output() and is_free(programs.folder / "lock")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["singleton", "entity"])
 def test_terminate_finds_its_command_alive_and_the_next_owner_does_not(programs: Programs, kind: str) -> None:
     programs.write(

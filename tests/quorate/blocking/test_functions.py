@@ -20,6 +20,7 @@ HEAD = """
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_loop_saves_in_its_finally_block_and_goes_on_from_there(programs: Programs) -> None:
     programs.write(
         script=HEAD

@@ -38,6 +38,7 @@ SCRIPT = """
 """
 
 
+@pytest.mark.nightly
 def test_a_script_without_a_guard_hands_over_only_when_its_grandchild_is_dead(programs: Programs) -> None:
     programs.write(script=SCRIPT)
     first = programs.start("script.py")
@@ -138,6 +139,7 @@ HOSTS = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("host", HOSTS)
 def test_a_loop_runs_in_a_worker_and_ends_with_it(host: str, programs: Programs) -> None:
     pytest.importorskip(host)

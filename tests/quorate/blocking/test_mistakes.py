@@ -66,6 +66,7 @@ def test_a_job_does_not_run_with_a_setting_that_the_script_has_replaced(programs
     assert "pays the money" not in script.output()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("end", ["", ".stop()", ".wait(0)"])
 def test_a_script_that_forgets_to_wait_is_warned(end: str, programs: Programs) -> None:
     programs.write(script=f"import quorate\n@quorate.every(1)\nasync def job(): ...\n{START}{end}")

@@ -41,6 +41,7 @@ def test_the_command_has_the_streams_and_gives_the_exit_code(programs: Programs)
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_copies_take_turns(programs: Programs) -> None:
     first = once(programs)
     fences = [int(first.says(RUNS)[1])]
@@ -72,6 +73,7 @@ def test_a_command_that_was_killed_for_safety_gives_75(programs: Programs) -> No
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_another_copy_repeats_a_scheduled_run_that_was_stopped(programs: Programs) -> None:
     (programs.folder / "clean").touch()
     schedule = "--cron", "* * * * * *", "--tz", "Asia/Tokyo"
@@ -121,6 +123,7 @@ def test_the_status_shows_a_running_command(programs: Programs, capsys: pytest.C
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_scheduled_name_is_refused_in_the_words_of_the_command_line(programs: Programs) -> None:
     once(programs, "--cron", "* * * * * *").says(RUNS)
     by_hand = once(programs)

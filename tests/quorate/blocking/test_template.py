@@ -68,6 +68,7 @@ def runs(program, job, count):
     return re.findall(rf"{job} runs in (\d+)", program.output())[:count]
 
 
+@pytest.mark.nightly
 def test_jobs_share_one_import_and_hold_no_process_between_their_runs(programs):
     job = """
     log = logging.getLogger(__name__)
@@ -142,6 +143,7 @@ def test_a_job_keeps_the_process_in_which_it_has_left_something(programs):
         node.says(f"the job app.{job} keeps its process between its runs, because it {why}")
 
 
+@pytest.mark.nightly
 def test_a_module_that_cannot_be_forked_gets_interpreters_and_the_others_go_on(programs):
     job = """
     @quorate.every(1.1)
@@ -160,6 +162,7 @@ def test_a_module_that_cannot_be_forked_gets_interpreters_and_the_others_go_on(p
     assert "Traceback" not in node.output()
 
 
+@pytest.mark.nightly
 def test_what_a_fork_would_repeat_or_lose_is_as_in_an_interpreter_of_its_own(programs):
     programs.write(
         main=MAIN,
@@ -203,6 +206,7 @@ def test_what_a_fork_would_repeat_or_lose_is_as_in_an_interpreter_of_its_own(pro
     assert gzip.decompress((programs.folder / "out.gz").read_bytes()).startswith(b"lineline")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("failure", "timeout_s"), [("raise PermissionError", 60), ("wait()", 2)])
 def test_after_a_failed_run_the_module_is_imported_again(programs, failure, timeout_s):
     job = f"""
@@ -220,6 +224,7 @@ def test_after_a_failed_run_the_module_is_imported_again(programs, failure, time
     assert runs(programs.start("main.py", "app"), "job", 1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "fault", ["the node is paused", "the node is killed", "the template is killed", "both guards are killed"]
 )

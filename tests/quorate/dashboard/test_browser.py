@@ -156,6 +156,7 @@ async def scene(*options: str, store: str = "raft") -> AsyncIterator[Scene]:
                 await command.communicate()
 
 
+@pytest.mark.nightly
 def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() -> None:
     async def main() -> None:
         async with scene() as one:
@@ -266,6 +267,7 @@ def test_the_page_reconnects_filters_acts_and_refuses_a_used_link() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "store", ["postgresql", *(pytest.param(store, marks=pytest.mark.nightly) for store in ("raft", "sqlite"))]
 )
@@ -331,6 +333,7 @@ def test_jobs_are_steered_and_entities_are_found_shown_and_deleted(store: str) -
     asyncio.run(main())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("states", [False, True])
 def test_what_keeps_failing_is_listed_and_leads_to_the_story_of_its_object(
     tmp_path: Path, states: bool
@@ -457,6 +460,7 @@ def test_the_page_shows_parked_and_dropped_states(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.nightly
 def test_who_hears_whom_fits_with_eight_nodes_that_have_long_names(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack, async_playwright() as playwright:
@@ -485,6 +489,7 @@ def test_who_hears_whom_fits_with_eight_nodes_that_have_long_names(tmp_path: Pat
     asyncio.run(main())
 
 
+@pytest.mark.nightly
 def test_a_name_is_found_and_a_lock_shows_its_holder_and_its_waiter(tmp_path: Path) -> None:
     async def hold(node: Node) -> None:
         async with node.registry.lock("settlement", metadata="<b>May</b>"):

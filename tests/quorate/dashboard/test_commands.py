@@ -66,6 +66,7 @@ def test_mistakes_are_one_line_each(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.usefixtures("children_take_sigint")
 @pytest.mark.parametrize("interrupted", [False, True])
 def test_top_follows_keys_and_leaves_the_terminal_as_it_was(interrupted: bool) -> None:
@@ -104,6 +105,7 @@ def test_top_follows_keys_and_leaves_the_terminal_as_it_was(interrupted: bool) -
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.usefixtures("children_take_sigint")
 def test_the_demo_of_the_page_leaves_no_process_and_no_file(tmp_path: Path) -> None:
     arguments = [sys.executable, "-W", "error", "-m", "quorate", "ui", "--demo", "--port", "0"]

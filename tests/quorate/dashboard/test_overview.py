@@ -482,6 +482,7 @@ async def test_a_singleton_that_keeps_crashing_is_a_warning_for_a_while_and_one_
     assert "restarting" not in later._singletons()[0]
 
 
+@pytest.mark.nightly
 @operated
 async def test_singletons_that_come_and_go_do_not_push_the_loss_of_a_node_out_of_the_history(
     sim: Simulation, operator: Operator
@@ -551,6 +552,7 @@ async def test_a_viewer_with_many_queries_does_not_take_the_page_from_the_others
     assert (await operator.read())["status"]["level"] == "ok" and most == 2
 
 
+@pytest.mark.nightly
 @operated
 async def test_a_healed_cut_is_forgotten_although_the_member_does_not_dial_again(
     sim: Simulation, operator: Operator

@@ -227,6 +227,7 @@ async def test_casts_that_do_not_fit_and_escaped_cancellations_are_listed(sim, o
     ]
 
 
+@pytest.mark.nightly
 @operated
 async def test_entities_that_fail_once_each_are_one_trouble_of_a_limited_size(sim, operator):
     await asyncio.gather(*(call(sim, Order, key, "mail", "secret") for key in range(400)))
@@ -235,6 +236,7 @@ async def test_entities_that_fail_once_each_are_one_trouble_of_a_limited_size(si
     assert all(len(item.value) < 500 for item in sim.node(VIEWER).store.peek_range(TROUBLES).value)
 
 
+@pytest.mark.nightly
 @operated
 async def test_reminders_are_listed_until_they_succeed_or_are_cancelled(sim, operator):
     for kind in (Order, Cart, Basket):
@@ -302,6 +304,7 @@ def test_results_that_cannot_be_sent_are_listed(once):
     operated(test)()
 
 
+@pytest.mark.nightly
 @operated
 async def test_a_stuck_outbox_and_its_receiver_are_listed_also_after_a_failover(sim, operator):
     await call(sim, Order, "ada", "reserve", "secret")

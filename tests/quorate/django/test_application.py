@@ -37,6 +37,7 @@ exports = [model]
 """
 
 
+@pytest.mark.nightly
 def test_a_worker_runs_what_the_applications_have_and_scripts_only_call(tmp_path):
     script = """
 from quorate.django import cluster
@@ -97,6 +98,7 @@ def test_async_views_call_and_uvicorns_workers_hand_over(tmp_path):
         assert "handed over" in server.output()
 
 
+@pytest.mark.nightly
 def test_a_celery_worker_owns_or_refuses_gevent(tmp_path):
     app = """
         import os, celery
@@ -110,6 +112,7 @@ def test_a_celery_worker_owns_or_refuses_gevent(tmp_path):
     assert "gevent has patched" in output_of("python -m celery -A tasks worker -P gevent", tmp_path, 1)
 
 
+@pytest.mark.nightly
 def test_only_a_server_refuses_another_database(tmp_path):
     write(tmp_path, settings="DATABASES = {}")
     output_of("python manage.py check", tmp_path)

@@ -163,6 +163,7 @@ def psql(server, statement):
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout.split()
 
 
+@pytest.mark.nightly
 def test_all_kinds_of_code_get_a_new_connection(tmp_path, server):
     psql(server, "CREATE ROLE owner; CREATE SCHEMA app AUTHORIZATION owner")
     options = {"options": "-c search_path=app", "assume_role": "owner"}

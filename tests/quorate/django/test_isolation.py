@@ -81,6 +81,7 @@ sys.exit(DiscoverRunner().run_tests(["shop"]))
 PYTEST = "python -m pytest -p pytest_quorate -p no:cacheprovider -s"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("set_up", "command"),
     [
@@ -163,6 +164,7 @@ add("after the runner:")
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("set_up", ["application", "start"])
 def test_calls_are_refused_once_a_script_has_torn_the_test_environment_down(tmp_path, set_up):
     files = {"script.py": SET_UP + AFTERWARDS}

@@ -145,6 +145,7 @@ def promtool(command: str, content: Any, folder: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @needs_promtool
 def test_each_rule_fires_for_its_symptom_alone_and_none_for_a_failover(tmp_path: Path) -> None:
     assert {f"Quorate{alert}" for _, alerts in CASES for alert in alerts} == {*RULES}

@@ -69,6 +69,7 @@ def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Page:
     return Page(tmp_path)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("module", ["shop", "asgi"])
 def test_the_web_applications_answer_both_checks(module: str, page: Page, tmp_path: Path) -> None:
     (tmp_path / f"{module}.py").write_text(page.block(f"in `{module}.py`"))

@@ -280,6 +280,7 @@ def test_a_script_uses_its_pool_and_leaves_nothing(machine):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_sigterm_lets_the_work_of_a_runner_finish(machine):
     async def main():
         work = application.pool()
@@ -323,6 +324,7 @@ def test_commands_end_with_cancelled_work_and_otherwise_with_the_runner(machine)
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("end", ["finished", "killed", "second SIGTERM"])
 def test_sigterm_to_each_process_loses_no_detached_work_and_a_loss_keeps_the_log(machine, end):
     async def main():
@@ -406,6 +408,7 @@ async def hosts(each):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("store", ["sqlite", "voters"])
 def test_a_pool_goes_from_0_to_4_to_0_while_its_manager_and_a_runner_are_killed(machine, monkeypatch, store):
@@ -481,6 +484,7 @@ while cluster.pool(pool).status().runners:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_runner_sets_django_up_before_it_imports_the_models(machine):
     shutil.copytree(ROOT / "examples/web/django_site", machine.directory, dirs_exist_ok=True)
     (machine.directory / "shop/work.py").write_text(DJANGO_JOBS)

@@ -43,6 +43,7 @@ with quorate.start(**SETTINGS, version="7") as cluster:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_background_node_and_a_client_run_functions_in_a_pool(tmp_path):
     (tmp_path / "app.py").write_text(APP)
     (tmp_path / "main.py").write_text(MAIN)

@@ -133,6 +133,7 @@ async def test_a_child_that_dies_is_replaced(folder: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("stubborn", [False, True])
 def test_a_cancelled_call_ends_after_its_child(tmp_path: Path, stubborn: bool) -> None:
     async def main() -> None:

@@ -101,6 +101,7 @@ def bell(sim, key):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.usefixtures("_short_horizon")
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("kind", [Audited, Batching])

@@ -100,6 +100,7 @@ async def test_sync_and_subscribe_keep_their_promises(sim):
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["kill", "isolate", "stop"])
 @simulated(**LARGE)
 async def test_the_end_of_a_node_on_the_way_costs_the_others_no_message_and_no_member(sim, fault):
@@ -126,6 +127,7 @@ async def test_the_end_of_a_node_on_the_way_costs_the_others_no_message_and_no_m
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("side", [["n1", "n4", "n6", "n8", "n10", "n12", "n14"], ["n5", "n13"]])
 @simulated(**LARGE)
 async def test_both_sides_of_a_partition_work_without_the_store_and_agree_after_it(sim, side):
@@ -212,6 +214,7 @@ async def test_nodes_off_the_ring_are_followed_directly_and_a_topology_is_obeyed
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @simulated(**LARGE)
 async def test_a_restarted_node_has_its_new_members_and_one_that_has_left_leaves_no_trace(sim):
     await everywhere(sim)

@@ -65,6 +65,7 @@ async def test_the_earlier_owner_keeps_the_name_whatever_its_node_is_called(sim:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize(("cut_s", "earlier_wins"), [(115, True), (140, False)])
 @simulated()
 async def test_an_owner_counts_as_the_earlier_one_for_the_first_two_minutes_of_a_partition(

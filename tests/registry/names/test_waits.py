@@ -93,6 +93,7 @@ def test_concurrent_calls_of_unregister_share_transactions():
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("how", ["unregister", "return", "exit signal"])
 def test_a_flood_in_one_turn_costs_no_other_process_its_name(how):
     async def flood(node):

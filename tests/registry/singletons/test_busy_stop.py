@@ -67,6 +67,7 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) ->
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", [Costly, Working, Entity])
 @pytest.mark.parametrize("event", ["close", "pause", "pause and close"])
 def test_no_state_is_lost_because_it_had_to_wait_for_the_others(
@@ -93,6 +94,7 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(
     simulate(main)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("kind", "costly"),
     [

@@ -164,6 +164,7 @@ asyncio.run(main())
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_real_workers_serve_their_other_objects_beside_a_loop_that_ends_its_process(tmp_path):
     with Programs(tmp_path) as programs:
         programs.write(worker=WORKER)

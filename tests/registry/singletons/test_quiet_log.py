@@ -69,6 +69,7 @@ EVENTS = [
 ]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("kind", "event", "text", "count"),
     [

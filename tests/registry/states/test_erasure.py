@@ -35,6 +35,7 @@ def desk(idle_s):
     return Desk
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("entity", "idle_s"), [(True, 1), (True, None), (False, None)])
 def test_replies_expire_together_and_without_a_start(entity, idle_s):
     async def main():

@@ -89,6 +89,7 @@ def damaged(files: Files, step: int) -> Iterator[tuple[str, Files]]:
             yield f"{name} cut at {offset}", files | {name: data[:offset]}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("end", ["killed", "stopped"])
 @pytest.mark.parametrize("step", [1009, pytest.param(199, marks=pytest.mark.long)])
 def test_no_damage_of_one_file_changes_what_is_read(

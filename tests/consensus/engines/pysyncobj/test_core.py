@@ -17,6 +17,7 @@ MIXED = (Raft, PySyncObjCore)
 @pytest.mark.parametrize("cores", [ALONE, MIXED], ids=["alone", "mixed"])
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 @pytest.mark.long
+@pytest.mark.nightly
 def test_no_schedule_breaks_an_invariant(size: int, cores: tuple[type[Core], ...]) -> None:
     for seed in range(40 if size > 2 else 10):
         run(size, seed, 800, cores=cores)

@@ -347,6 +347,7 @@ def test_a_founder_that_was_replaced_does_not_found_another_cluster_when_it_retu
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_founders_do_not_found_another_cluster_beside_a_running_one() -> None:
     async def main() -> None:
         joining = replace(NEWCOMER, contacts=frozenset("ab"))
@@ -370,6 +371,7 @@ def test_founders_do_not_found_another_cluster_beside_a_running_one() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a_voter_that_was_replaced_returns_when_it_knows_none_of_the_voters() -> None:
     async def main() -> None:
         joining = replace(NEWCOMER, contacts=frozenset("bcd"))

@@ -95,6 +95,7 @@ class StoppingDisk(SimDisk):
 
 @pytest.mark.parametrize("power_lost", [False, True], ids=["killed", "power lost"])
 @pytest.mark.long
+@pytest.mark.nightly
 def test_a2_a_node_that_dies_at_any_point_of_a_snapshot_keeps_its_log(power_lost: bool) -> None:
     """Stock: kill -9 while a full dump is written, or before the journal is compacted. After the restart, the journal
     does not begin where the dump ends, so it is cleared, with everything acknowledged since the fork. Here: the node is

@@ -739,6 +739,7 @@ def test_a_forked_child_keeps_no_connection(place):
     place.run(main)
 
 
+@pytest.mark.nightly
 def test_both_logins_are_done_before_the_first_session(place):
     async def main():
         log, _ = await place.opened()

@@ -29,6 +29,7 @@ async def both(compiled: Path, cut: str) -> tuple[Observations, Observations]:
     return await asyncio.gather(play(quorate_pair, cut), play(partial(erlang_pair, compiled), cut))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("cut", CUTS)
 def test_processes_observe_the_same_as_in_erlang(cut: str, compiled: Path) -> None:
     ours, theirs = run(both(compiled, cut))

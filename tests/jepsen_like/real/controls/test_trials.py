@@ -18,6 +18,7 @@ def test_the_commands_of_the_page_are_the_trials() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 def test_etcd_is_valid_without_faults() -> None:
     if why := find_workload("etcd").unavailable():
         pytest.skip(why)

@@ -112,6 +112,7 @@ async def test_only_writes_to_files_in_the_directory_fail(workspace: Workspace) 
     await disk.close()
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("strace")
 @pytest.mark.parametrize("meanwhile", ["nothing", "pause", "swallowed pause", "kill"])
 @on_uvloop
