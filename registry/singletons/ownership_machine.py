@@ -333,11 +333,16 @@ class Ownership:
         self._started_at = now
         return self._next(now)
 
-    def exited(self, fence: int, now: float, *, restarts: bool = False) -> list[Effect]:
-        """The process of this ownership is dead, or could not be started. `restarts`: it was stopped to begin again."""
+    def exited(
+        self, fence: int, now: float, *, restarts: bool = False, is_blameless: bool = False
+    ) -> list[Effect]:
+        """The process of this ownership is dead, or could not be started.
+
+        `restarts`: it was stopped to begin again. `is_blameless`: a message has ended it, which will not come again.
+        """
         if self.phase not in _HAS_PROCESS or fence != self.fence:
             return []
-        if self.steady(now):
+        if self.steady(now) or is_blameless:
             self._failures = 0
         if not restarts:
             self._back_off(now)

@@ -65,6 +65,7 @@ class Original(Protocol):
     """The activation, as its copy sees it."""
 
     fence: int
+    was_asked: bool
 
     @property
     def term(self) -> object: ...
@@ -321,6 +322,10 @@ class Copy:
         except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises
             reachable("shards: a state cannot be copied")
             cell: Any = self._control.cell
+            if (
+                self._one.was_asked
+            ):  # its state could be copied at the start, so do not count this as a failed start
+                self._control.ended_by_message = True
             crash(cell, error)
             self._spoil(RemoteError(*exception_parts(error)))
             cell.go_on()

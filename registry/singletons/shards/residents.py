@@ -232,7 +232,7 @@ class Residents(Keys):
         if acts and has_failed and spec is not None and not spec.removed:
             reachable("partitions: a singleton has crashed or failed to start")
             failing = self._failing.setdefault(key, Failing(spec.revision))
-            failing.exits += 1
+            failing.exits = 1 if activation.is_blameless else failing.exits + 1
             if activation.error is not None and (activation.stage is Stage.FAILED or ran_s < STEADY_S):
                 self._report(activation, failing)
             failing.timer = self._site.clock.call_later(failing.delay_s, self._try_again, key, failing)

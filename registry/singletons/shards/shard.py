@@ -197,6 +197,7 @@ class Shard:
         "failure",
         "has_lost_state",
         "holder",
+        "is_blameless",
         "is_open",
         "is_undone",
         "keys",
@@ -237,7 +238,7 @@ class Shard:
         self.failure: object = None  # why it has not taken its state over
         self.crash: object = None  # what `run` has raised, if that has ended the shard
         self.unsavable: str | None = None  # why the last `collect` was given up
-        self.is_undone = False  # see `Activation.is_undone`, for an object that is alone
+        self.is_undone = self.is_blameless = False  # as in `Activation`, for an object that is alone
         self.has_lost_state = False  # since the last `collect` began, an object could not hand over
         self._may_stay = False  # see `collect`
         self.turn = asyncio.Lock()  # separates handing the state over from taking one in
