@@ -122,6 +122,7 @@ class DataDirError(ConfigError):
 
 class EncodeError(QuorateError):
     """A value cannot be sent or stored. `error.path` names the offending part, as in `args[1].socket`.
+    The text of the error leaves out the keys of a state, because they may be secret.
 
     Use a type that can be sent: see `docs/processes.md#what-can-be-sent-between-nodes`. In a model, a value must fit its field.
     """

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass, field
 
 import pytest
 
@@ -70,6 +71,28 @@ class Account(Durable):
         await self.set_reminder(Account.login, password, after_s=0.1, name="renewal")
 
 
+class Keeps(Singleton[dict]):
+    def take_over(self, state):
+        self.sessions = state or {}
+
+    def hand_over(self):
+        return {"sessions": self.sessions}
+
+    def login(self, token):
+        self.sessions[token] = [asyncio.Event()]
+
+
+@dataclass
+class Sessions:
+    counts: dict[str, int] = field(default_factory=dict)
+    extras: dict[str, object] = field(default_factory=dict)
+
+
+class Modelled(Durable[Sessions]):
+    def login(self, token, where):
+        getattr(self.state, where)[token] = asyncio.Event()
+
+
 async def body(self, password):
     await asyncio.sleep(0.1)
     raise ValueError("refused")
@@ -94,7 +117,7 @@ async def stream(node):
 
 def log_of(act, caplog):
     async def main():
-        async with Simulation(seed=1, nodes=1, exports=[Plain, Account]) as sim:
+        async with Simulation(seed=1, nodes=1, exports=[Plain, Account, Keeps, Modelled]) as sim:
             with suppress(RemoteError):
                 await sim.start("n1", act(await sim.up("n1")))
             await sim.run_for(1)
@@ -119,6 +142,10 @@ def log_of(act, caplog):
         (call(Account, "later", SECRET), "'renewal', which calls login"),
         (lambda node: node.entity(Account, "a").once("k").call(Account.login, SECRET), "message: login"),
         (lambda node: node.start(Supervisor, [child(body, SECRET)]), "stops its children"),
+        (call(Keeps, "login", f"'{SECRET}" * 20), "hand_over[...][..."),
+        (call(Keeps, "login", SECRET), "hand_over[...][...][0] (asyncio.locks.Event)"),
+        (call(Modelled, "login", SECRET, "counts"), "self.state.counts[...]"),
+        (call(Modelled, "login", SECRET, "extras"), "self.state.extras[...]"),
         (send, "<tuple>"),
         (stream, "message: items"),
     ],

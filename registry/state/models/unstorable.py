@@ -4,6 +4,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 
 from quorate.core import EncodeError, TooLarge
+from quorate.core.values.text import without_keys
 
 NOT_SAVED = "cannot be stored, so it was not saved"
 
@@ -37,4 +38,4 @@ class Unstorable(Exception):
 
     def at(self, place: str) -> EncodeError:
         path = place + self.path
-        return StateEncodeError(f"{path:.300} {NOT_SAVED}: {self}", path)
+        return StateEncodeError(f"{without_keys(path):.300} {NOT_SAVED}: {self}", path)

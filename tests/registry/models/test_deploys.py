@@ -199,7 +199,7 @@ def test_an_upgrade_turns_a_list_into_a_table():
     plain = asyncio.run(plain_state(*where))
     assert plain == {"x": [{"name": "ada", "credit": 5}]}
     assert asyncio.run(upgraded_parts(*where, plain)) == {}
-    with pytest.raises(EncodeError, match=r"\['ada'\]\.credit"):
+    with pytest.raises(EncodeError, check=lambda error: error.path.endswith("['ada'].credit")):
         asyncio.run(upgraded_parts(*where, {"x": {"ada": {"credit": None}}}))
     for part, data in asyncio.run(upgraded_parts(*where, {"x": {"ada": plain["x"][0]}})).items():
         new.parts.set(part, data)

@@ -115,7 +115,7 @@ def test_keys_have_their_declared_type():
     with (stored := Stored(holding(Table[tuple[colour, str], int], Table()))).message() as state:
         state.x[colour.RED, "a"] = 1
     assert list(stored.loaded().x) == [(colour.RED, "a")]
-    with pytest.raises(EncodeError, match=r"history\['1'\].*key"):
+    with pytest.raises(EncodeError, match=r"history\[\.\.\.\].*key"):
         filled(0).loaded().history["1"] = Payment()
 
 
