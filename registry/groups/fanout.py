@@ -24,6 +24,8 @@ from quorate.core import (
     WhenFull,
     node_itself,
 )
+from quorate.core.servers.screens import detached
+from quorate.registry.description import NO_SINGLETON, description_of
 from quorate.registry.records.keys import decode_name
 
 from .group_machine import Row, Rows
@@ -56,6 +58,9 @@ class Receiver:
     backlog: int
     when_behind: WhenBehind
     method: str = ""
+    copy: Callable[[object], object] | None = (
+        None  # for an object, whose state must share nothing with others
+    )
     next_number: int = 0  # of the group's messages on this node: the next one that is for this member
     missed: int = 0
     left: bool = False
@@ -70,6 +75,8 @@ class Receiver:
         if self.missed:
             cell.accept(Missed(self.group, self.missed))
             self.missed = 0
+        if self.copy is not None:
+            message = self.copy(message)
         try:
             cell.accept(Request(self.method, (message,), {}, None) if self.method else message)
         except Busy:
@@ -113,6 +120,8 @@ class Fanout:
         """Deliver to this member from now on, until its row is removed. If it has joined before, its options are replaced."""
         group = self._groups.get(key) or self._groups.setdefault(key, _LocalGroup())
         receiver.next_number = group.next_number
+        if description_of(type(getattr(receiver.cell, "server", None))) is not NO_SINGLETON:
+            receiver.copy = partial(detached, self._kernel)
         known = group.by_serial.setdefault(receiver.cell.pid.serial, receiver)
         known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
         group.receivers = ()

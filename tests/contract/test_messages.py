@@ -25,6 +25,9 @@ class Listens(Probe):
         await asyncio.sleep(0.5)
         self.fail()
 
+    def join(self):
+        self.node.groups.join("all", self.pid)
+
     def own_ref(self):
         return quorate.Ref.of(self)
 
@@ -201,3 +204,12 @@ async def test_a_long_mailbox_reaches_the_next_process_whole(stage, event):
         await stage.until_on(SECOND)
     await stage.sim.run_for(10)
     assert stage.seen(lambda key: len(stage.world.acts[key])) == stage.all_are(casts)
+
+
+@on_stage(Listens)
+async def test_objects_share_no_published_message_with_each_other_or_with_the_publisher(stage):
+    await stage.tell("join")
+    stage.sim.node(FIRST).groups.publish("all", message := ["a"])
+    await stage.sim.run_for(0.1)
+    assert heard(stage) == stage.all_are([["a"]])
+    assert len({id(message), *(id(one[0]) for one in heard(stage).values())}) == 1 + len(stage.subjects)
