@@ -113,7 +113,7 @@ class Singletons:
         opener: Opener | None = None,
     ) -> None:
         def refuse(error: Exception) -> None:
-            self._router.refuse(error)
+            self.refuse(error)
             refused(error)
 
         offer = partial(
@@ -150,6 +150,10 @@ class Singletons:
         # Not for tuples: `(1,) == (True,)`, but they are two keys.
         self._recent_address = lru_cache(maxsize=1024)(_address)
         self._found = 0  # how often `get` had nothing to wait for
+
+    def refuse(self, error: Exception) -> None:
+        """This node cannot take part in its cluster, so its calls fail with the cause instead of waiting."""
+        self._router.refuse(error)
 
     async def start(self) -> None:
         """Run the singletons that are assigned to this node, and offer the states that are parked here.

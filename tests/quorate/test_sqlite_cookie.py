@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from quorate import CookieError, CookieMismatch, Node
+from quorate import CookieError, CookieMismatch, DoesNotStart, Node, Singleton
 from quorate.consensus import StoreStopped
 from quorate.consensus.store import Terms
 from quorate.core import AdminClient
@@ -16,6 +16,11 @@ from quorate.core import AdminClient
 from .test_node_database import PATIENT
 
 posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes")
+
+
+class Counter(Singleton[None]):
+    def read(self):
+        return 0
 
 
 @pytest.fixture
@@ -88,12 +93,17 @@ def test_a_node_whose_cookie_is_refused_takes_no_part_and_says_why(file, caplog)
     start_once(file).write_text("")
 
     async def main():
-        async with Node(store=file, **PATIENT) as node:
+        async with Node(store=file, exports=[Counter], **PATIENT) as node:
             assert isinstance(await node.failed(), CookieError)
             with pytest.raises(CookieError):
                 await node.ready()
             with pytest.raises(StoreStopped, match="delete it"):
                 await node.store.sessions()
+            with pytest.raises(DoesNotStart, match="delete it"):
+                await node.entity(Counter, 7).within(60).call(Counter.read)
+            with pytest.raises(StoreStopped):
+                async with node.registry.lock("x"):
+                    pass
 
     asyncio.run(main())
     assert "delete it" in caplog.text
