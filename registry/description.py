@@ -15,7 +15,7 @@ class Description:
     methods: Mapping[str, Callable[..., Any]] = field(default_factory=dict)  # also the library's own
     jobs: Mapping[str, Any] = field(default_factory=dict)  # each `Schedule`, by the name of its method
     only_one: object = None  # the name of the singleton that a loop, a job or a pool declares
-    is_named: bool = False  # in its `class` line
+    is_named: bool = False  # in its `class` line, or in the decorator of a job
     runs: bool = False
     prepares: bool = False  # it has `take_over` or `run`, on which the methods of a `Durable` may rely
     takes_over: bool = False

@@ -77,8 +77,9 @@ def job_class(
         if function.__module__ in MAIN
         else function.__module__
     )
-    name = name or f"{module}.{function.__qualname__}"
-    return class_of(function, name, origin, _job=standing_for(function, job), _quorate_name=name)
+    key = name or f"{module}.{function.__qualname__}"
+    names = {"_quorate_name": key, "_quorate_is_named": name is not None}
+    return class_of(function, key, origin, _job=standing_for(function, job), **names)
 
 
 def standing_for[M](function: object, method: M) -> M:

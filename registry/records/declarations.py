@@ -56,6 +56,10 @@ class Declaration:
         """The classes that the cluster knows by their Python paths."""
         return [name for name, parts in self.classes.items() if parts and parts[0] == UNNAMED]
 
+    def unnamed_jobs(self) -> list[str]:
+        """The `repr` of each job's name that is its Python path."""
+        return [name for name, parts in self.classes.items() if not parts]
+
     def key(self) -> bytes:
         """Versions that differ only in code have one key, so frequent deploys do not displace other programs."""
         names = Declaration(dict.fromkeys(self.classes, ()), self.types)

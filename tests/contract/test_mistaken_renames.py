@@ -166,13 +166,49 @@ async def test_a_class_that_is_exported_late_is_refused_too(services):
 
 
 def test_a_refused_node_that_stays_open_fails_its_calls_with_the_cause(tmp_path):
-    async def add(cls):
-        async with quorate.Node(store=tmp_path / "q.db", exports=[cls]) as node:
-            await node.entity(cls, 7).within(60).call(cls.add, 1)
+    async def main(old, new):
+        async with quorate.Node(store=tmp_path / "q.db", exports=[old]) as node:
+            await node.entity(old, 7).within(60).call(old.add, 1)
+        async with quorate.Node(store=tmp_path / "q.db", exports=[new]) as node:
+            all_new = node.entities(new)
+            for asked in node.entity(new, 7).within(60).call(new.add, 1), all_new.count(), all_new.show(7):
+                with pytest.raises(quorate.DoesNotStart, match="new to the store"):
+                    await asked
 
-    asyncio.run(add(class_at("app.Wallet")))
-    with pytest.raises(quorate.DoesNotStart, match="new to the store"):
-        asyncio.run(add(class_at("app.Account")))
+    asyncio.run(main(class_at("app.Wallet"), class_at("app.Account")))
+
+
+def job(path, name=None):
+    async def send():
+        RUNS.append((name or path, send.__module__))
+
+    send.__module__, send.__qualname__ = path.split(".")
+    return quorate.every(1, name=name)(send)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cure", ["app.send", "mail.send"])
+@simulated
+async def test_a_job_that_may_be_renamed_is_refused_until_its_author_decides(services, cure):
+    await services.deploy("a", job("app.send"))
+    with pytest.raises(NodeDied, match=r"name='app.send' to .* name='mail.send'"):
+        await services.deploy("b", job("mail.send"))
+    services.started.remove("b")
+    await services.deploy("b", job("mail.send", cure))
+    assert {name for name, _ in await services.running()} == {"app.send", cure}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("why", ["named", "exported", "removed", "known"])
+@simulated
+async def test_a_new_job_starts_if_it_can_be_no_other_one(services, why):
+    old, new = job("app.send", "send" if why == "named" else None), job("mail.send")
+    await services.deploy("a", old, *[new] * (why == "known"))
+    if why == "removed":
+        await services.stop("a")
+        await services.sim.start("s", services.sim.node("s").singletons.remove("app.send"))
+    await services.deploy("a", new, *[old] * (why == "exported"))
+    assert ("mail.send", "mail") in await services.running()
 
 
 @pytest.mark.long
