@@ -38,7 +38,7 @@ class Copier:
     def __init__(self, node: Node, kind: str, url: str = "", replicas: Sequence[str] = ()) -> None:
         self._kind, self._url, self._replicas = kind, url, replicas
         self._writing = asyncio.Lock()
-        self._home = node.singletons.catalog.site.stores.homes.present()
+        self._home = node.singletons.lowlevel.catalog.site.stores.homes.present()
 
     async def copy(self, original: int, copies: Sequence[int]) -> None:
         """All keys are of one partition."""

@@ -12,7 +12,7 @@ from quorate.registry.singletons.shards.site import ShardListener, Site
 
 
 def site_of(node: Node) -> Site:
-    return node.singletons.survey.keeper.site
+    return node.singletons.lowlevel.survey.keeper.site
 
 
 def owning_nodes(node: Node) -> set[str]:

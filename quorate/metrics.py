@@ -222,7 +222,9 @@ class NodeCollector(Collector):
         node = self._node
         if self._census is None:
             with suppress(RuntimeError):  # the node is not open yet
-                self._census = JobCensus(node.store, node.singletons.survey.directory, node.runtime.clock)
+                self._census = JobCensus(
+                    node.store, node.singletons.lowlevel.survey.directory, node.runtime.clock
+                )
         if self._census is None:
             return [*_samples(node)]
         counts = self._census.read()
@@ -259,7 +261,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
         store, singletons = node.store, node.singletons
     except RuntimeError:  # the node is not open yet
         return
-    vitals, status, kernel, tally = node.vitals(), store.status(), node.kernel, singletons.tally
+    vitals, status, kernel, tally = node.vitals(), store.status(), node.kernel, singletons.lowlevel.tally
     names = NameSurvey(node.registry)
     values = {
         "draining": singletons.draining,
@@ -280,10 +282,10 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "singletons_unowned": len(tally.unowned),
         "singletons_failing": len(tally.failing),
         "singletons_paused": len(tally.paused),
-        "outboxes_failing": len(singletons.catalog.site.post.failing),
+        "outboxes_failing": len(singletons.lowlevel.catalog.site.post.failing),
         "oldest_unsaved_seconds": vitals.oldest_unsaved_s,
         "save_overdue_seconds": vitals.save_overdue_s,
-        "states_parked": count_at_risk(singletons.survey.keeper),
+        "states_parked": count_at_risk(singletons.lowlevel.survey.keeper),
         "lock_longest_hold_seconds": names.longest_hold_s(),
         "lock_longest_wait_seconds": names.longest_wait_s(),
         "ownership_changes": tally.ownerships_ended,
@@ -317,7 +319,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
 
 
 def _drop_samples(node: Node) -> Iterator[_Sample]:
-    own, of_cluster = node.singletons.catalog.site.reports.events.drops, Counter[str]()
+    own, of_cluster = node.singletons.lowlevel.catalog.site.reports.events.drops, Counter[str]()
     for entry in decode_drops(node.store.peek(DROPS).value):
         of_cluster[entry.trouble.method] += entry.trouble.failures
     for reason in Drop:
@@ -340,7 +342,7 @@ def _job_samples(counts: JobCounts) -> Iterator[_Sample]:
 
 def _trouble_samples(node: Node, jobs: JobCounts | None) -> Iterator[_Sample]:
     """The port has no authentication, so they have neither names of objects nor texts of errors."""
-    troubles = list_troubles(node.store, node.singletons.survey.directory, jobs)
+    troubles = list_troubles(node.store, node.singletons.lowlevel.survey.directory, jobs)
     yield _Sample("troubles", len(troubles))
     for one in troubles:
         yield _Sample(
@@ -366,7 +368,7 @@ def _pool_samples(pool: PoolStatus) -> Iterator[_Sample]:
 
 def _link_samples(node: Node, traffic: PeerTraffic) -> Iterator[_Sample]:
     """Of peers that share a label, a gauge shows the worst."""
-    members = node.singletons.survey.directory.members
+    members = node.singletons.lowlevel.survey.directory.members
     for peer in sorted({lasting_name(one) for one in node.cut_links() if not is_runner(members.get(one))}):
         yield _Sample("link_cut", 1, {"peer": peer})
     links = {peer: link for peer, link in node.link_stats().items() if not is_runner(members.get(peer))}
@@ -383,7 +385,7 @@ def _link_samples(node: Node, traffic: PeerTraffic) -> Iterator[_Sample]:
 def _reported_names(node: Node) -> list[bytes]:
     """The encoded names of the singletons that this node owns, and of those that fail to start."""
     try:
-        tally = node.singletons.tally
+        tally = node.singletons.lowlevel.tally
     except RuntimeError:  # the node is not open yet
         return []
     owned = tally.owned_by(node.name)

@@ -68,7 +68,7 @@ async def await_releases(host: Host) -> int:
     """Returns how many partitions still have an owner."""
 
     def owned() -> int:
-        return sum(len(host.node.singletons.tally.owned_by(one.node)) for one in host.node.members())
+        return sum(len(host.node.singletons.lowlevel.tally.owned_by(one.node)) for one in host.node.members())
 
     with suppress(TimeoutError):
         await asyncio.wait_for(until(lambda: not owned()), RELEASE_S)

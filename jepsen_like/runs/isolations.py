@@ -70,7 +70,7 @@ class IsolationProbe:
         """A wait lasts until the object has left, also if its call has timed out and was withdrawn."""
         sim, there = self._sim, self._sim.full(cut_off)
         for caller in sim.names:
-            survey = sim.node(caller).singletons.survey
+            survey = sim.node(caller).singletons.lowlevel.survey
             directory = survey.directory
             others = [one for one in directory.members.values() if one.node != there]
             names = {*survey.awaited(), *(name for node, name in earlier if node == caller)}

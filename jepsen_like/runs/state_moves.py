@@ -33,7 +33,7 @@ class StateMoves:
             await sim.run_for(pause_s)
             if sim.ready(name := stream.choice(sim.names)):
                 with suppress(NodeIsDown, NodeDied, StateUnavailable, StoreError):
-                    await sim.start(name, sim.node(name).singletons.states_move.begin(targets[1]))
+                    await sim.start(name, sim.node(name).singletons.lowlevel.states_move.begin(targets[1]))
                     self._begun.update(layout.number for layout in self._moving().values())
                     targets.reverse()
 

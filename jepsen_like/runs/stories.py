@@ -58,7 +58,7 @@ class Stories:
 
     def _listen(self, name: str) -> None:
         assert self._sim is not None
-        self._sim.node(name).singletons.stories.record(self._sim.clock, self._story_of)
+        self._sim.node(name).singletons.lowlevel.stories.record(self._sim.clock, self._story_of)
 
     def _story_of(self, address: Address) -> Story | None:
         if self._over:

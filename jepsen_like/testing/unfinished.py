@@ -11,8 +11,8 @@ from quorate.registry.singletons.shards.shard import Shard
 
 def unfinished(node: Node) -> Iterator[str]:
     """Loops, and reminders and jobs for later, do not count."""
-    host = node.singletons._host
-    for name in sorted(node.singletons._router.demand.unsent):
+    host = node.singletons.lowlevel.parts.host
+    for name in sorted(node.singletons.lowlevel.parts.router.demand.unsent):
         yield f"messages wait for {decode_name(name)}, which does not start. Does the sandbox export its class?"
     for shard in host.shards.values():
         yield from _of_shard(shard)

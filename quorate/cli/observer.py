@@ -52,7 +52,7 @@ class Observer(Node):
 
         If all nodes were killed, none has ended their sessions, and the store still lists them as owners. This node ends them.
         """
-        clock, directory = self.runtime.clock, self.singletons.survey.directory
+        clock, directory = self.runtime.clock, self.singletons.lowlevel.survey.directory
         try:
             async with timeout(clock, READY_S):
                 await self._until_ready()
@@ -85,7 +85,7 @@ class Observer(Node):
 
     async def _status_of_cluster(self, _: Any) -> object:
         own, members = self.status(limit=SHOWN_SINGLETONS), [one.node for one in self.members()]
-        store, directory = self.store.status(), self.singletons.survey.directory
+        store, directory = self.store.status(), self.singletons.lowlevel.survey.directory
         stored = {want.kind for name, want in directory.wants.items() if is_partition(name)}
         stored |= directory.released_kinds
         names = await first_registered(self.store, self.kernel.codec, SHOWN_NAMES + 1)

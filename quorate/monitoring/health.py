@@ -48,7 +48,7 @@ def health_of(
         return Health(live=False, ready=False, why=str(failure))
     if (isinstance(store, SqlStore) or is_etcd(store)) and (why := store.why_restart()):
         return Health(live=False, ready=False, why=why)
-    if singletons is not None and (why := singletons.why_restart()):
+    if singletons is not None and (why := singletons.lowlevel.why_restart()):
         return Health(live=False, ready=False, why=why)
     if (
         states is not None
@@ -76,7 +76,11 @@ def health_of(
     elif isinstance(store, SqlStore) and (refusal := store.why_no_writes()):
         why = refusal
     else:
-        why = _why_behind(store, timing) or singletons.why_no_states() or singletons.why_worse_than_older()
+        why = (
+            _why_behind(store, timing)
+            or singletons.lowlevel.why_no_states()
+            or singletons.why_worse_than_older()
+        )
     if not why and states is not None:
         why = states.why_not_current()
     return Health(live=True, ready=not why, why=why)

@@ -54,10 +54,10 @@ def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | No
         return Vitals()
     status = store.status()
     log = store.log_stats() if is_replica(store) else None
-    site = singletons.catalog.site
+    site = singletons.lowlevel.catalog.site
     unsaved_s = site.saves.oldest_s()
     return Vitals(
-        loop_delay_s=singletons.loop_delay_s(),
+        loop_delay_s=singletons.lowlevel.loop_delay_s(),
         fsync_p99_s=log.sync_p99_s if log else None,
         commit_index=status.commit_index,
         applied_index=status.applied_index,

@@ -44,7 +44,7 @@ class EntityOperations:
         now = self._clock.monotonic()
         if now >= self._due:
             self._due = inf
-            self._singletons().catalog.site.task(self._count_again())
+            self._singletons().lowlevel.catalog.site.task(self._count_again())
         age = {"age_s": now - self._counted_at}
         return None if self._counts is None else [one | age for one in self._counts]
 
@@ -63,7 +63,7 @@ class EntityOperations:
     async def _count(self) -> list[dict[str, Any]]:
         found = []
         for kind in await self._kinds():
-            coverage = Coverage(self._singletons().catalog, kind)
+            coverage = Coverage(self._singletons().lowlevel.catalog, kind)
             numbers = await coverage.partitions()
             count, running = await coverage.count(numbers, b"")
             if numbers or coverage.missing:
@@ -73,13 +73,13 @@ class EntityOperations:
 
     async def _kinds(self) -> list[str]:
         """The identities of the classes that have partitions, or are exported."""
-        site = self._singletons().catalog.site
+        site = self._singletons().lowlevel.catalog.site
         used = await partitions_by_class(site.store)
         exported = {kind for member in site.directory.members.values() for kind in member.exports}
         return sorted({*used, *(identity_of(site.store, kind) for kind in exported | site.kinds())})
 
     async def _coverage(self, name: object) -> Coverage:
-        return Coverage(self._singletons().catalog, await self.identity(name))
+        return Coverage(self._singletons().lowlevel.catalog, await self.identity(name))
 
     async def identity(self, name: object) -> str:
         """The identity of the class that an operator has named. Raises `NotASingleton`."""
@@ -95,7 +95,7 @@ class EntityOperations:
 
     async def _among(self, kinds: list[str], name: object) -> str | None:
         for given in (str(name), str(name).replace(":", ".")):
-            if (kind := await self._singletons().confirmed_identity(given)) in kinds:
+            if (kind := await self._singletons().lowlevel.confirmed_identity(given)) in kinds:
                 return kind
         return None
 
@@ -165,7 +165,7 @@ class EntityOperations:
         from quorate.registry.singletons.entities.lines import LINE_CHARACTERS
 
         kind, texts, options = args
-        entities = self._singletons().entities_named(await self.identity(kind), IMPORT_S)
+        entities = self._singletons().lowlevel.entities_named(await self.identity(kind), IMPORT_S)
 
         async def one(text: str | bytes) -> list[str]:
             if isinstance(text, bytes):
@@ -189,7 +189,11 @@ class EntityOperations:
 
         kind, text = args
         coverage = await self._coverage(kind)
-        return await self._singletons().entities_named(coverage.kind).delete(decode_name(key_in(str(text))))
+        return (
+            await self._singletons()
+            .lowlevel.entities_named(coverage.kind)
+            .delete(decode_name(key_in(str(text))))
+        )
 
 
 def _due(reminder: Any) -> float:

@@ -125,7 +125,7 @@ class NameOperations:
         }
 
     def _place_of(self, node: str) -> dict[str, Any]:
-        member = self._singletons.survey.directory.members.get(node)
+        member = self._singletons.lowlevel.survey.directory.members.get(node)
         if member is None:
             return {"hostname": None, "process_id": None}
         return {"hostname": member.hostname or None, "process_id": member.process_id or None}

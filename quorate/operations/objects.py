@@ -25,7 +25,7 @@ async def target_meant(
         return singletons.status_of(name) is not None
 
     name = encode_name(await name_meant(text, exists))
-    if singletons.survey.directory.spec(name) is None:
+    if singletons.lowlevel.survey.directory.spec(name) is None:
         raise NotASingleton(f"there is no singleton {text}. For an entity, give its class and its key")
     return None, name
 

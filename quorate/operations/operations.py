@@ -91,7 +91,7 @@ class Operations:
         self._outbox = OutboxOperations(self._node, self._parts.singletons, self.entities.identity)
         self._stories = StoryOperations(self._node, self._parts.singletons, self.entities.identity)
         self._jobs = JobCensus(
-            self._parts.store, self._parts.singletons.survey.directory, self._node.runtime.clock
+            self._parts.store, self._parts.singletons.lowlevel.survey.directory, self._node.runtime.clock
         )
 
     def close(self) -> None:
@@ -114,7 +114,7 @@ class Operations:
         from quorate.monitoring.troubles import list_troubles
 
         found = list_troubles(
-            self._parts.store, self._parts.singletons.survey.directory, await self._jobs.fresh()
+            self._parts.store, self._parts.singletons.lowlevel.survey.directory, await self._jobs.fresh()
         )
         return [one | {"error": None} if one["private"] and not values else one for one in found]
 
@@ -254,7 +254,7 @@ class Operations:
         name, kind, roles, zones, tags, apart = args
         where, apart = Where(roles=roles, zones=zones, tags=tags), None if apart is None else str(apart)
         name = await name_meant(str(name), self._is_singleton, creating=True)
-        return await self._parts.singletons.ensure_exported(name, str(kind), where, apart)
+        return await self._parts.singletons.lowlevel.ensure_exported(name, str(kind), where, apart)
 
     async def _move(self, args: Any) -> object:
         from .typed_names import name_meant
@@ -267,12 +267,15 @@ class Operations:
         from .typed_names import name_meant
 
         action, name = args
-        await self._parts.singletons.change(action, await name_meant(name, self._is_singleton))
+        await self._parts.singletons.lowlevel.change(action, await name_meant(name, self._is_singleton))
         return None
 
     async def _hidden_states(self, _: Any) -> object:
         singletons = self._parts.singletons
-        return {"store": await singletons.store_to_accept(), **(await singletons.hidden_states())._asdict()}
+        return {
+            "store": await singletons.lowlevel.store_to_accept(),
+            **(await singletons.hidden_states())._asdict(),
+        }
 
     async def _accept_states(self, _: Any) -> object:
         await self._parts.singletons.accept_state_store()
@@ -280,7 +283,7 @@ class Operations:
 
     async def _move_states(self, args: Any) -> object:
         """Without arguments, this only says how far a move is."""
-        move = self._parts.singletons.states_move
+        move = self._parts.singletons.lowlevel.states_move
         if args is not None:
             address, *_ = args
             await move.begin(str(address))

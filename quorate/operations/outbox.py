@@ -39,7 +39,10 @@ class OutboxOperations:
     ) -> None:
         self._node = node
         self._singletons = singletons
-        self._post, self._directory = singletons.catalog.site.post, singletons.catalog.site.directory
+        self._post, self._directory = (
+            singletons.lowlevel.catalog.site.post,
+            singletons.lowlevel.catalog.site.directory,
+        )
         self._identity = identity
         node.kernel.services[SERVICE] = self._serve
         node.kernel.services[ARGUMENTS] = self._serve_arguments
@@ -58,7 +61,7 @@ class OutboxOperations:
         if kind is None:
             address = None
             nodes = {one.node for one in directory.members.values() if one.exports and not is_runner(one)}
-            tally = self._singletons.tally
+            tally = self._singletons.lowlevel.tally
             if not nodes:
                 missing.append("no node that runs objects is up")
             elif count := len(tally.unowned) + len(tally.failing):

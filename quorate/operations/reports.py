@@ -79,7 +79,7 @@ class Reports:
         self._waits = waits
         self._node = node
         self._parts = parts
-        self._survey = survey = parts.singletons.survey
+        self._survey = survey = parts.singletons.lowlevel.survey
         self._journal = Journal(node, parts.store, survey)
         self._vitals: dict[str, Any] = {}
         self._vitals_at = float("-inf")
@@ -236,7 +236,7 @@ class Reports:
             case "move" | "unpin":
                 await singletons.move(name, to)
             case "pause" | "resume":
-                await singletons.change(action, name)
+                await singletons.lowlevel.change(action, name)
             case "run-job":
                 await self._jobs.run_now(name, job)
             case "pause-job" | "resume-job" | "reset-job":

@@ -28,7 +28,7 @@ class StoryOperations:
     ) -> None:
         self._node = node
         self._singletons = singletons
-        self._directory = singletons.survey.directory
+        self._directory = singletons.lowlevel.survey.directory
         self._identity = identity
         node.kernel.services[SERVICE] = self._serve
         node.admin.add("find_object", self._find)
@@ -86,7 +86,7 @@ class StoryOperations:
         request.reply(self._read(*request.args[:3]))
 
     def _read(self, address: Address, cursor: Sequence[int], values: bool) -> list[Any]:
-        cursor, lines = self._singletons.stories.read((address[0], address[1]), cursor)
+        cursor, lines = self._singletons.lowlevel.stories.read((address[0], address[1]), cursor)
         plain, room = list[Any](), ANSWER_CHARS
         for line in reversed(lines):
             if (room := room - len(line.text) - len(line.with_values)) < 0:

@@ -273,7 +273,7 @@ class Drain:
 
 
 async def give_up(host: Host, limit_s: float | None) -> None:
-    """See `Singletons.give_up`. It takes the remaining time from a drain in progress."""
+    """See `SingletonsLowLevel.give_up`. It takes the remaining time from a drain in progress."""
     host.site.drains.clear()
     host.site.transport.submit(host.close)
     idle = _until(host, lambda: not host.shards, limit_s)

@@ -37,7 +37,7 @@ class Jobs:
 
     def __init__(self, store: Store, singletons: Singletons, clock: Clock) -> None:
         self._store = store
-        self._directory = singletons.survey.directory
+        self._directory = singletons.lowlevel.survey.directory
         self._clock = clock
 
     async def list(self, prefix: str = "") -> "builtins.list[quorate.JobStatus]":

@@ -3,7 +3,6 @@
 import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from heapq import nsmallest
@@ -23,16 +22,13 @@ from quorate.core import (
     Pid,
     ProcessNode,
     Ref,
-    timeout,
 )
-from quorate.core.runtime.timers import REPRIEVE_S
 from quorate.registry.description import description_of
 from quorate.registry.errors import NotASingleton, SingletonError
-from quorate.registry.grace import end_grace, outlasting
+from quorate.registry.grace import outlasting
 from quorate.registry.names.registration import Name, term_of
-from quorate.registry.objects.functions import blocking_function
-from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
-from quorate.registry.placement.identities import confirmed_identity, displaced, identity_of
+from quorate.registry.objects.singleton import Singleton, check_singleton
+from quorate.registry.placement.identities import displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
 from quorate.registry.records.keys import (
     WANTS,
@@ -58,12 +54,10 @@ from quorate.registry.singletons.shards.site import HostConfig
 from quorate.registry.state.stores.homes import Opener
 from quorate.registry.state.stores.port import StateStore
 from quorate.registry.state.stores.sweeper import Hidden
-from quorate.registry.survey import Survey
 
-from .access import Access
 from .comparison import find_regression
-from .drain import drain, give_up, needs_drain
 from .first_state import FirstState
+from .lowlevel import SingletonsLowLevel
 from .member_record import MemberRecord
 from .parts import Parts
 
@@ -113,7 +107,7 @@ class Singletons:
         opener: Opener | None = None,
     ) -> None:
         def refuse(error: Exception) -> None:
-            self.refuse(error)
+            self._router.refuse(error)  # its calls fail with the cause, instead of waiting
             refused(error)
 
         offer = partial(
@@ -132,47 +126,18 @@ class Singletons:
         )
         if opener is not None:
             parts.host.site.stores.homes.equip(opener)
-        self.states_move = parts.mover.requests  # for `quorate states move`
-        self.store_to_accept = parts.sweeper.store_to_accept  # for `quorate accept-states`
+        self.lowlevel = SingletonsLowLevel(
+            node, store, parts, self.get if declares else None, self._add, only_calls=not listed
+        )
         self._record = parts.record
-        self._only_calls = not listed
-        self._declares = declares  # whether its exports start loops, jobs and the managers of pools
+        self._session = store.session  # for `outlasting`
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
-        self._session = store.session
         self._host, self._router = parts.host, parts.router
-        self.access = Access(parts.router, self._add)  # for the registry
-        self.tally = parts.directory.tally  # for monitoring
-        self.survey = Survey(parts.host, parts.controller, parts.router.demand)
-        self.catalog = parts.catalog  # for the operations on entities
-        self.stories = parts.stories  # for `quorate trace`, and the reports of tests
         # For each class: its name, and `Exports.revision` at its check.
         self._entity_classes: dict[type, tuple[str, int]] = {}
         # Not for tuples: `(1,) == (True,)`, but they are two keys.
         self._recent_address = lru_cache(maxsize=1024)(_address)
         self._found = 0  # how often `get` had nothing to wait for
-
-    def refuse(self, error: Exception) -> None:
-        """This node cannot take part in its cluster, so its calls fail with the cause instead of waiting."""
-        self._router.refuse(error)
-
-    async def start(self) -> None:
-        """Run the singletons that are assigned to this node, and offer the states that are parked here.
-
-        Raises `NotASingleton` for an exported class that cannot be started, and `ConfigError` for one whose declared state
-        cannot be stored, or for a plain `def` function that cannot run here.
-        """
-        for kind in self._node.exports.servers().values():
-            if issubclass(kind, Singleton):
-                check_singleton(kind, self._node.exports)
-                for part in state_types(kind):
-                    self._node.exports.export(part)
-            if self._only_calls or self._host.site.skips(kind):
-                continue
-            if function := blocking_function(kind):
-                from quorate.registry.objects.blocking import require_runnable
-
-                require_runnable(function, self._node.runtime)
-        self._parts.open(self.get if self._declares else None)
 
     async def get(self, name: Name[S], *, pin: str | None = None, timeout_s: float | None = None) -> Ref[S]:
         """Return a reference to the singleton, which the cluster keeps running from now on.
@@ -224,24 +189,10 @@ class Singletons:
             raise ConfigError(f"apart must be a str that the siblings have in common, not {apart!r:.200}")
         return await self._get(name, {"where": where, "apart": apart}, timeout_s)
 
-    async def ensure_exported(self, name: object, kind: str, where: Where, apart: str | None) -> str | None:
-        """`ensure` for the command line, with the name under which any node exports the class.
-
-        Returns why no node can take the singleton now, or None. Raises as `ensure` does.
-        """
-        kind = await self._wants.exported(kind)
-        want = await self._wants.add(encode_name(name), name, kind, {"where": where, "apart": apart}, None)
-        if want.paused:
-            return "it is paused"
-        if any(member.takes(kind, where) for member in self.members()):
-            return None
-        reasons = [(one.node, one.why_not(kind, where)) for one in self.members() if kind in one.exports]
-        return "; ".join(f"{node} {why or 'takes no singletons now'}" for node, why in reasons[:3]) or None
-
     async def _add(self, name: Name[S], timeout_s: float | None) -> Ref[S]:
         """`get` for a caller that has just found no singleton, although the directory may still have a removed one."""
         kind, key = self._checked(name)
-        return self.access.ref(key, await self._want(key, name.key, kind, {}, timeout_s))
+        return self.lowlevel.access.ref(key, await self._want(key, name.key, kind, {}, timeout_s))
 
     @outlasting(NoQuorum, OutcomeUnknown)
     async def _want(
@@ -281,7 +232,7 @@ class Singletons:
             self._found += 1
             if self._found % FOUND_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return self.access.ref(key, known)
+        return self.lowlevel.access.ref(key, known)
 
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
@@ -303,25 +254,8 @@ class Singletons:
 
         self._check_entity(kind)
         known = partial(self._identity_of, kind)
-        return Entities(self.catalog, self._router, known, self.confirmed_identity, concurrency, timeout_s)
-
-    def entities_named(self, identity: str, timeout_s: float = 10.0) -> "quorate.Entities[Any]":
-        """`entities` for the command line, with the name under which the entities of a class are stored."""
-        from quorate.registry.singletons.entities.entities import Entities
-
-        return Entities(
-            self.catalog, self._router, lambda: identity, self.confirmed_identity, timeout_s=timeout_s
-        )
-
-    async def confirmed_identity(self, name: str) -> str:
-        """The name under which the entities of the class `name` are stored, even if this node has just started. Raises `NoQuorum`."""
-        exports = self._node.exports
-        kind = exports.startable(name)
-        names = sorted(one for one, other in exports.servers().items() if other is kind)
-        identity = await confirmed_identity(self._store, self._directory, name, names)
-        if kind is not None and exports.startable(identity) not in (None, kind):
-            raise displaced(name, identity)
-        return identity
+        confirmed = self.lowlevel.confirmed_identity
+        return Entities(self._parts.catalog, self._router, known, confirmed, concurrency, timeout_s)
 
     def _check_entity(self, kind: type[S]) -> None:
         if description_of(check_singleton(kind, self._node.exports)).jobs:
@@ -370,13 +304,6 @@ class Singletons:
         """Let a paused singleton run again. One that has failed is tried again now."""
         await self._wants.pause(name, timeout_s, paused=False)
 
-    async def change(self, action: str, name: object) -> None:
-        """`pause`, `resume` or `remove` a singleton, for the command line. Raises `SingletonError`."""
-        actions = {"pause": self.pause, "resume": self.resume, "remove": self.remove}
-        if action not in actions:
-            raise SingletonError(f"a singleton cannot {action!r:.100}; use {', '.join(actions)}")
-        await actions[action](name)
-
     async def remove(self, name: object, *, timeout_s: float | None = None) -> None:
         """Stop a singleton for good. Its state is deleted.
 
@@ -393,10 +320,6 @@ class Singletons:
     def running(self) -> int:
         """The number of singletons that run on this node, or are about to. A partition counts as one."""
         return len(self._host.shards)
-
-    def loop_delay_s(self) -> float:
-        """By how much the event loop has delayed this service's timer at most, in about the last 10 s."""
-        return self._parts.loop_delay_s()
 
     def status(self, limit: int | None = None, *, prefix: str = "") -> list[SingletonStatus]:
         """The singletons that this node knows, in the order of their names: at most `limit` of those that begin with `prefix`.
@@ -419,7 +342,7 @@ class Singletons:
         A partition of entities is listed only while it has work, and for some seconds after that.
         """
         if self._directory.released_kinds:
-            self.catalog.warn_of_idle_partitions()
+            self._parts.catalog.warn_of_idle_partitions()
         return self._statuses(None, b"", partitions=True)
 
     def _statuses(self, limit: int | None, prefix: bytes, *, partitions: bool) -> list[SingletonStatus]:
@@ -444,7 +367,7 @@ class Singletons:
         key = encode_name(term_of(name))
         if (item := self._store.peek(WANTS + key).value) is None:
             return self._router.ref(key)
-        return self.access.ref(key, decode_spec(self._node.kernel.codec, item))
+        return self.lowlevel.access.ref(key, decode_spec(self._node.kernel.codec, item))
 
     def pid_of(self, name: object) -> Pid | None:
         """The process of a singleton, or None if it does not run on this node."""
@@ -463,32 +386,9 @@ class Singletons:
         """The nodes with a live session, as this node last knew."""
         return sorted(self._directory.members.values(), key=lambda member: member.node)
 
-    async def is_known(self) -> bool:
-        """Whether the store lists this node as it is now. If not, this waits a moment for that. See `Node.ready`."""
-        return await self._record.is_known()
-
-    def why_not_listed(self) -> str:
-        """Why the cluster does not count on this node, or "". See `Node.health`."""
-        return self._record.why_not_listed()
-
-    async def states_probed(self) -> None:
-        """Wait briefly until `why_no_states` has a first result. See `Node.ready`."""
-        if (availability := self._parts.host.site.stores.availability) is not None:
-            await availability.first_probe()
-
-    def why_no_states(self) -> str:
-        """Why this node cannot use the database of its states, or "". See `Node.health`."""
-        availability = self._parts.host.site.stores.availability
-        return "" if availability is None else availability.why_not()
-
     def why_worse_than_older(self) -> str:
         """What fails on this node although nodes of an older version run it, or "". See `Node.health`."""
         return find_regression(self._host.site)
-
-    def why_restart(self) -> str:
-        """The problem with the database of the states that only a restart can cure, or ""."""
-        availability = self._parts.host.site.stores.availability
-        return "" if availability is None else availability.why_restart
 
     @property
     def draining(self) -> bool:
@@ -522,11 +422,6 @@ class Singletons:
         """Whether this node has given up the objects that others call, because it has its session but no link with any node."""
         return self._record.isolated
 
-    def begin(self) -> None:
-        """Take singletons from now on, unless `drain` was called in the meantime."""
-        self._record.draining = False
-        self._record.changed()
-
     def parked(self) -> int:
         """The number of states that are parked here until a live owner takes them."""
         return self._host.keeper.count()
@@ -544,41 +439,4 @@ class Singletons:
         Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
         voter waits for those nodes until the deadline.
         """
-        return await self._drain(deadline_s, is_patient=True)
-
-    async def _drain(self, deadline_s: float, *, is_patient: bool) -> DrainReport:
-        end_grace(self._host.site.store)
-        waited_s = await self._router.demand.sent(deadline_s / 4)
-        self._record.drained = True
-        self._record.changed()
-        return await drain(self._host, self._router.demand, deadline_s - waited_s, is_patient=is_patient)
-
-    async def drain_if_needed(self, deadline_s: float) -> None:
-        """`drain`, unless that was done, or there is nothing to hand over.
-
-        It does not wait for a lost store to take what is on disk. A voter waits only for nodes that are stopping, because the
-        same program may stop the others next.
-        """
-        if self._record.drained or not needs_drain(self._host):
-            return
-        site = self._host.site
-
-        def is_useful() -> bool:
-            return site.store.session.valid() or needs_drain(self._host)
-
-        with suppress(TimeoutError):
-            async with timeout(site.clock, REPRIEVE_S, is_useful):
-                await self._drain(deadline_s, is_patient=False)
-
-    async def stop(self) -> None:
-        """Give up what runs here, and stop taking part."""
-        await self.give_up()
-        await self._parts.close()
-
-    async def give_up(self, limit_s: float | None = None) -> None:
-        """Stop what runs here, and start nothing more. The states become checkpoints, or are parked.
-
-        Without `limit_s`, this waits as long as singletons keep stopping, because there may be any number of them.
-        """
-        end_grace(self._host.site.store)
-        await give_up(self._host, limit_s)
+        return await self.lowlevel.drain(deadline_s, is_patient=True)

@@ -34,7 +34,7 @@ async def assert_reported(stage, caplog, reason, text):
     keys = sorted(one.key for one in stage.subjects)
     assert sorted(one.quorate_name for one in caplog.records if text in one.getMessage()) == keys
     client = stage.sim.node(CLIENT)
-    troubles = list_troubles(client.store, client.singletons.survey.directory, None)
+    troubles = list_troubles(client.store, client.singletons.lowlevel.survey.directory, None)
     listed = [(one["names"], one["method"]) for one in troubles if one["kind"] == "drop"]
     assert sorted(listed) == [([key], reason) for key in keys]
     assert stage.sim.node(FIRST).health().ready

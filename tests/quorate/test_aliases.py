@@ -421,7 +421,7 @@ def test_names_and_singletons_run_on_an_old_store():
             store.session, store.txn, store.range = Session(), txn, range_
             node.export(Ledger)
             names, singletons = quorate.Registry(node, store), quorate.Singletons(node, store)
-            await singletons.start()
+            await singletons.lowlevel.start()
             ref = await node.start(Echo)
             for name in "abc":
                 assert (await names.register(name, ref)).valid()
@@ -429,7 +429,7 @@ def test_names_and_singletons_run_on_an_old_store():
             assert len(await names.names()) == 3
             assert len((await names.page(limit=2)).entries) == 2
             assert await (await singletons.get(quorate.Name(Ledger, "l"))).call(Ledger.post, 5) == 5
-            await singletons.stop()
+            await singletons.lowlevel.stop()
             await names.close()
             await inner.close()
 

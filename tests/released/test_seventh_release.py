@@ -72,7 +72,7 @@ def test_a_drop_is_listed_and_the_later_state_is_kept(seventh):
         await node.singletons.resume("coats")
         coats = await node.singletons.get(quorate.Name(Cloakroom, "coats"), timeout_s=60)
         assert await coats.within(60).call(Cloakroom.read) == club.COAT
-        listed = list_troubles(node.store, node.singletons.survey.directory, None)
+        listed = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)
         assert drops_in(listed) == drops_in(written["troubles"]) != []
 
     in_cluster(seventh, "club/troubles", steps)

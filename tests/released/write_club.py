@@ -237,6 +237,7 @@ async def with_troubles(sim):
         await (await sim.up(owner)).ready()
     await sim.run_for(8)
     node = sim.node("n3")
-    troubles = list_troubles(node.store, node.singletons.survey.directory, None)
+    lowlevel = getattr(node.singletons, "lowlevel", node.singletons)  # 0.7.0 has none
+    troubles = list_troubles(node.store, lowlevel.survey.directory, None)
     assert sorted(one["kind"] for one in troubles) == ["death", "drop"], troubles
     return {"now": sim.now, "troubles": troubles}

@@ -224,7 +224,7 @@ async def test_each_change_of_an_owner_has_its_reason(sim: Simulation, operator:
     assert re.search(r"; b left [\d:]+$", await operator.says())
     await sim.start(VIEWER, singletons.remove("ledger"))
     assert (await operator.events())[0].endswith(": it was removed")
-    assert sim.node("a").singletons.survey.directory.timeline.changes == {}
+    assert sim.node("a").singletons.lowlevel.survey.directory.timeline.changes == {}
 
 
 @operated

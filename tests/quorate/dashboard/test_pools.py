@@ -136,7 +136,7 @@ def test_runners_that_do_not_boot_are_a_warning_with_their_output_until_one_does
 
 def test_a_pool_without_a_manager_is_a_warning_and_has_no_figures() -> None:
     async def test(sim: Simulation, operator: Operator) -> None:
-        await sim.start("a", sim.node("a").singletons.change("pause", "quorate.pool.video"))
+        await sim.start("a", sim.node("a").singletons.lowlevel.change("pause", "quorate.pool.video"))
         await until(operator, lambda row: row["state"] == "unknown")
         status = (await operator.read())["status"]
         assert status["level"] == "warning" and "no answer from the manager of video" in status["text"]

@@ -335,13 +335,15 @@ async def test_a_busy_object_is_told_in_part_and_a_watcher_that_vanishes_is_forg
     assert len(lines) <= LINES_PER_S and f"{3001 - len(lines) // 2:,} messages" in gap.text
 
     for number in range(1, WATCHED_LIMIT):
-        node.singletons.stories.read((b"s%d" % number, b""), [])
+        node.singletons.lowlevel.stories.read((b"s%d" % number, b""), [])
     with pytest.raises(quorate.SingletonError, match="Close another trace"):
-        node.singletons.stories.read((b"sone more", b""), [])
+        node.singletons.lowlevel.stories.read((b"sone more", b""), [])
     await sim.run_for(WATCH_S + 1)
     assert (type(cell), cell.optional) == before
     assert [
-        name for name in VOTERS if sim.node(name).kernel.listener or sim.node(name).singletons.stories.watched
+        name
+        for name in VOTERS
+        if sim.node(name).kernel.listener or sim.node(name).singletons.lowlevel.stories.watched
     ] == []
 
 
@@ -369,7 +371,7 @@ def test_a_follower_takes_each_line_once_and_says_how_many_it_has_missed():
 
 
 async def until_watched(node):
-    asked, stories = asyncio.Event(), node.singletons.stories
+    asked, stories = asyncio.Event(), node.singletons.lowlevel.stories
     read = stories.read
 
     def reading(*args):

@@ -56,7 +56,7 @@ async def table_on(sim, node, name="poker"):
 
 def listed(sim, name):
     node = sim.node(name)
-    troubles = list_troubles(node.store, node.singletons.survey.directory, None)
+    troubles = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)
     drops = [one for one in troubles if one["kind"] == "drop"]
     return [(one["method"], sorted(one["names"]), sorted(map(sim.short, one["nodes"]))) for one in drops]
 
@@ -175,7 +175,7 @@ def test_a_drop_in_the_words_of_0_7_0_is_listed_with_its_cure(reason, words, cur
         at = node.runtime.clock.wall()
         trouble = Trouble(DROP, "table", reason, [], False, 1, False, 1, at, at, *Failure(words, words))
         await node.store.txn([], [Put(DROPS, encode_drops([DropEntry("old", 1, trouble)]))])
-        (one,) = list_troubles(node.store, node.singletons.survey.directory, None)
+        (one,) = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)
         assert one["brief"] == words and cure in one["cure"]
         assert await exported(sim, "n1") == {reason: 1}
 

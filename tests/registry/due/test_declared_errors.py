@@ -24,7 +24,7 @@ def test_a_declared_error_is_listed_although_its_reminder_has_ended():
             assert seen.rang == ["refused"]
             assert await ref.call(Bell.look) == ([], [])
             node = sim.node("n1")
-            [trouble] = list_troubles(node.store, node.singletons.survey.directory, None)
+            [trouble] = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)
             assert (trouble["kind"], trouble["method"], trouble["names"]) == ("reminder", "refuse", ["x"])
             assert (trouble["brief"], trouble["failures"]) == ("declared LookupError", 1)
 

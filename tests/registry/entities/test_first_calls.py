@@ -160,7 +160,7 @@ def test_a_node_that_is_appointed_while_it_closes_handles_no_message():
     async def main():
         async with cluster(2) as sim:
             sim.node("n1").singletons.draining = True
-            await sim.start("n2", sim.node("n2").singletons.give_up())
+            await sim.start("n2", sim.node("n2").singletons.lowlevel.give_up())
             await sim.run_for(1)
             call = add(sim, [1], InMemory)
             await sim.run_for(1)

@@ -414,7 +414,9 @@ def test_an_upgraded_cluster_releases_nothing_until_its_states_are_moved():
             await sim.run_for(2)
         await sim.run_for(HINTED_S + RELEASED_S)
         assert any(owners(sim)) and (await sim.start("n1", sim.node("n1").entities(Cart).show("x"))).owner
-        await sim.start("n1", sim.node("n1").singletons.states_move.begin("coordination"))  # where they are
+        await sim.start(
+            "n1", sim.node("n1").singletons.lowlevel.states_move.begin("coordination")
+        )  # where they are
         await sim.run_for(RELEASED_S)
         assert owners(sim) == []
 

@@ -21,12 +21,12 @@ def runs(pair, key):
 
 
 def listed(pair):
-    site = pair.sim.node(pair.stage.owner(pair.a)).singletons.catalog.site
+    site = pair.sim.node(pair.stage.owner(pair.a)).singletons.lowlevel.catalog.site
     return [(one["state"], one["args"]) for one in failing_here(site.node, site.post, None, True)["messages"]]
 
 
 async def stored(pair, one):
-    states = pair.sim.node(FIRST).singletons.catalog.site.stores.states
+    states = pair.sim.node(FIRST).singletons.lowlevel.catalog.site.stores.states
     return await states.load(encode_name(pair.stage.owned_as(one)), encode_name(one.key))
 
 

@@ -92,7 +92,7 @@ def test_a_drained_node_takes_nothing_back() -> None:
             await sim.run_for(2)
             await drained(sim, "n2", 10.0)
             singletons = sim.node("n2").singletons
-            singletons.begin()
+            singletons.lowlevel.begin()
             with pytest.raises(SingletonError, match="has been drained"):
                 singletons.draining = False
             assert singletons.draining

@@ -418,7 +418,7 @@ def test_what_cannot_be_handed_over_in_time_is_given_up_with_its_state() -> None
             draining = asyncio.ensure_future(singles["a"].drain(2.0))
             await singles.until(draining.done)
             assert draining.result().left == ("x",) and draining.result().handed_over == 0
-            await singles["a"].stop()
+            await singles["a"].lowlevel.stop()
             await singles.nodes["a"].close()
             await singles.stores["a"].close()
             await singles.open("a")
@@ -435,7 +435,7 @@ def test_what_was_given_up_with_its_state_is_not_parked_too() -> None:
         async with Singles("a") as singles:
             await (await ledger(singles)).call(Ledger.add, 5)
             fence = singles.fence("x")
-            await singles["a"].stop()
+            await singles["a"].lowlevel.stop()
             assert singles["a"].parked() == 0, "otherwise the next owner would get it twice"
             assert singles.fence("x") == 0
             item = singles.backend.machine.get(b"sh/" + encode_name("x"))
@@ -449,7 +449,7 @@ def test_what_the_store_does_not_take_when_it_is_given_up_is_parked() -> None:
         async with Singles("a") as singles:
             await (await ledger(singles)).call(Ledger.add, 5)
             singles.stores["a"].disconnect()
-            stopping = asyncio.ensure_future(singles["a"].stop())
+            stopping = asyncio.ensure_future(singles["a"].lowlevel.stop())
             await singles.until(stopping.done)
             assert singles["a"].parked() == 1
             singles.stores["a"].connect_again()
@@ -465,7 +465,7 @@ def test_a_state_counts_once_if_the_store_does_not_confirm_that_it_was_given_up(
             assert await singles.soon(ref.call(Ledger.add, 5)) == 5
             # The seam that was added last catches a write first.
             writes = [next_write(singles.stores["a"], OWNERS, fate, op=Delete) for fate in reversed(fates)]
-            await singles.soon(singles["a"].stop())
+            await singles.soon(singles["a"].lowlevel.stop())
             assert all(write.count for write in writes)
             singles.kill("a")
             assert await singles.soon(ref.within(60).call(Ledger.add, 1)) == 6

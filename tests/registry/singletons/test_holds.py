@@ -31,7 +31,7 @@ async def next_start(sim, starts):
 
 
 def held_back(node):
-    troubles = list_troubles(node.store, node.singletons.survey.directory, None)
+    troubles = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)
     return [one["names"] for one in troubles if one["kind"] == "death"]
 
 
@@ -154,7 +154,7 @@ async def main():
             except quorate.QuorateError:
                 pass
             else:
-                for one in list_troubles(node.store, node.singletons.survey.directory, None):
+                for one in list_troubles(node.store, node.singletons.lowlevel.survey.directory, None):
                     say("all rooms answer, beside", one["kind"], one["names"], one["failures"])
             await asyncio.sleep(0.1)
 

@@ -88,8 +88,8 @@ def test_a_state_that_an_owner_could_not_start_with_never_replaces_a_later_check
             Cautious.refuses = False
             await cluster.runs_on("x", then)
             assert await add(cluster, Cautious, 100) == 100
-            await cluster.soon(cluster[then].give_up())
-            await cluster.soon(cluster[then].stop())
+            await cluster.soon(cluster[then].lowlevel.give_up())
+            await cluster.soon(cluster[then].lowlevel.stop())
             cluster.kill(then)
             cluster.heal(first)
             await cluster.runs_on("x", first)
@@ -114,7 +114,7 @@ def test_an_unused_owner_that_stops_without_the_store_leaves_nothing_in_the_way_
             await cluster.until(lambda: cluster.owner_or_none("x") in ("b", "c"))
             unused = cluster.owner("x")
             cluster.stores[unused].disconnect()
-            await cluster.soon(cluster[unused].stop())
+            await cluster.soon(cluster[unused].lowlevel.stop())
             cluster.kill(unused)
             await cluster.clock.pass_time(10.0)
             await cluster.open(unused)
@@ -231,7 +231,7 @@ def test_a_node_whose_store_took_the_state_but_did_not_confirm_it_does_not_call_
             await cluster.runs_on("x", "a")
             assert await add(cluster, Ledger, 5) == 5
             lost = next_write(cluster.stores["a"], OWNERS, "is unconfirmed", op=Delete)
-            await cluster.soon(cluster["a"].stop())
+            await cluster.soon(cluster["a"].lowlevel.stop())
             assert lost.count and cluster["a"].parked() == 0
 
     run(main())
@@ -306,8 +306,8 @@ def test_what_a_singleton_has_done_in_a_task_that_has_ended_counts(works: bool) 
             await cluster.runs_on("x", cluster.owner("x"))
             Worker.works = False
             second = cluster.owner("x")
-            await cluster.soon(cluster[second].give_up())
-            await cluster.soon(cluster[second].stop())
+            await cluster.soon(cluster[second].lowlevel.give_up())
+            await cluster.soon(cluster[second].lowlevel.stop())
             cluster.kill(second)
             await cluster.until(lambda: cluster.owner_or_none("x") in ("b", "c"))
             cluster.heal("a")

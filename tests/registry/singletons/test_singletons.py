@@ -213,7 +213,7 @@ def test_a_class_that_needs_arguments_is_refused_when_its_node_starts_and_when_i
             with pytest.raises(NotASingleton, match=r"needs dsn.*factory\(Pooled, dsn="):
                 await singles["a"].get(Name(Pooled, "x"))
             with pytest.raises(NotASingleton, match="needs dsn"):
-                await singles["a"].start()
+                await singles["a"].lowlevel.start()
 
     run(main())
 

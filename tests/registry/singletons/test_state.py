@@ -647,6 +647,6 @@ def test_a_declared_state_that_cannot_be_stored_is_refused_when_the_node_starts(
         async with Singles("a") as singles:
             singles.exports.export(Scheduler)
             with pytest.raises(ConfigError, match="init=False"):
-                await singles["a"].start()
+                await singles["a"].lowlevel.start()
 
     run(main())

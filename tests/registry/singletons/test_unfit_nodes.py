@@ -87,7 +87,7 @@ async def ask(sim, cls, kind, keys=KEYS, via="n1"):
 
 def unfit(sim):
     node = sim.node("n1")
-    troubles = list_troubles(node.store, node.singletons.survey.directory, None)
+    troubles = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)
     return [(one["class"], *map(sim.short, one["nodes"])) for one in troubles if one["kind"] == "unfit"]
 
 

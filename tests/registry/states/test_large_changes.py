@@ -20,7 +20,7 @@ def while_deleting(story):
     """Await `story(states, deleting, hashed)`. `hashed` grows with the parts that were placed."""
 
     async def on_node(node):
-        states, hashed = node.singletons.catalog.site.stores.states, []
+        states, hashed = node.singletons.lowlevel.catalog.site.stores.states, []
         await states.save(b"owner", b"key", Fence(0, 1, 1), {})
         await states.save(b"owner", b"key", Fence(0, 1, 2), PARTS)
         with patch.object(buckets, "hash64", lambda part: hashed.append(part) or hash64(part)):

@@ -123,11 +123,11 @@ class Cluster:
         return self.sim.node("n1")
 
     async def begin(self, address):
-        await self.sim.start("n1", self.node.singletons.states_move.begin(address))
+        await self.sim.start("n1", self.node.singletons.lowlevel.states_move.begin(address))
 
     async def until(self, holds=lambda status: status.phase == "settled"):
         for _ in range(500):
-            if holds(status := await self.node.singletons.states_move.status()):
+            if holds(status := await self.node.singletons.lowlevel.states_move.status()):
                 return status
             await self.sim.run_for(0.1)
         raise AssertionError(status)
@@ -144,7 +144,7 @@ class Cluster:
         return (await self.node.singleton(Name(kind, "one"))).within(30)
 
     async def pause(self):
-        await self.node.singletons.change("pause", "one")
+        await self.node.singletons.lowlevel.change("pause", "one")
         await self.until(lambda _: self.node.store.peek(OWNERS + encode_name("one")).value is None)
 
     async def restart(self, *names, **settings):
@@ -244,12 +244,12 @@ def test_an_owner_that_comes_and_goes_during_a_copy_keeps_its_write(cluster):
         c.old.after = after_last_look
         await c.begin(NEW)
         await held.wait()
-        await c.node.singletons.change("resume", "one")
+        await c.node.singletons.lowlevel.change("resume", "one")
         assert await single.call(Counter.add) == 2
         await c.pause()
         await held.wait()
         await c.until()
-        await c.node.singletons.change("resume", "one")
+        await c.node.singletons.lowlevel.change("resume", "one")
         assert await single.call(Counter.add) == 3
 
 
@@ -261,7 +261,7 @@ def test_a_singleton_that_is_removed_during_its_copy_leaves_nothing(cluster):
         held = c.new.hold_first_copy()
         await c.begin(NEW)
         await held.wait()
-        await c.node.singletons.change("remove", "one")
+        await c.node.singletons.lowlevel.change("remove", "one")
         await held.wait()
         await c.until(lambda status: status.phase == "settled" and not status.total)
         assert c.old.owners() == c.new.owners() == []
@@ -356,7 +356,7 @@ def test_another_address_of_the_source_changes_nothing(cluster):
         await c.add()
         for address in (OLD, "postgresql://alias/app"):
             await c.begin(address)
-            assert (await c.node.singletons.states_move.status())[:3] == ("settled", "", OLD)
+            assert (await c.node.singletons.lowlevel.states_move.status())[:3] == ("settled", "", OLD)
 
 
 @pytest.mark.parametrize(
@@ -392,7 +392,7 @@ def test_a_move_is_refused_with_its_cure(cluster, trouble, message):
         with pytest.raises(StateUnavailable, match=message) as refusal:
             await c.begin(NEW)
         assert "s3cret" not in str(refusal.value)
-        assert (await c.node.singletons.states_move.status()).phase == "settled"
+        assert (await c.node.singletons.lowlevel.states_move.status()).phase == "settled"
         assert await c.add() == {2}
 
 
