@@ -20,6 +20,9 @@ class Copier(Follower, Protocol):
     is_held: bool
     """Whether earlier messages may have changes that it could not copy yet."""
 
+    has_failed: bool
+    """Whether `renew` has found a state that cannot be copied, and so has ended the server."""
+
     def before_message(self) -> None:
         """A message is about to begin, and the copier `has_work` or `is_held`."""
 

@@ -60,6 +60,20 @@ class RingsWrongly(Probe):
         self.fail()
 
 
+class CastsWrongly(Probe):
+    def take_over(self, state):
+        super().take_over(state)
+        for _ in self.words * 2:
+            quorate.Ref.of(self).cast(Probe.fail)
+
+
+class RunsWrongly(Saves):
+    async def run(self):
+        await asyncio.sleep(0.05)
+        self.is_unreadable = bool(self.words)
+        await asyncio.Event().wait()
+
+
 def gaps(stage, key):
     return [later.at - earlier.at for earlier, later in pairwise(stage.world.tries[key])]
 
@@ -88,10 +102,17 @@ async def test_a_call_behind_many_failing_casts_is_answered(stage):
     assert replies == [[]] * len(stage.subjects)
 
 
-@on_stage(RingsWrongly)
-async def test_a_singleton_whose_own_timer_fails_starts_ever_later(stage):
-    await stage.tell("note", "a")
-    await stage.ask("fail")
-    await stage.sim.run_for(20)
-    longest = [max(gaps(stage, one.key)) for one in stage.subjects if one.kind != "entity"]
-    assert min(longest) >= 5
+@on_stage(RingsWrongly, CastsWrongly, RunsWrongly)
+async def test_a_singleton_that_fails_by_itself_starts_ever_later_although_it_is_called(stage):
+    singletons = [one for one in stage.subjects if one.kind != "entity"]
+    await stage.tell("note", "a", subjects=singletons)
+    await stage.ask("fail", subjects=singletons)
+
+    async def keep_casting(one):
+        ref = await stage.ref(one)
+        for _ in range(150):
+            ref.cast(Probe.read)
+            await asyncio.sleep(0.1)
+
+    await stage.each(lambda one: stage.sim.start(CLIENT, keep_casting(one)), singletons)
+    assert {key: len(tries) for key, tries in stage.world.tries.items() if len(tries) > 20} == {}

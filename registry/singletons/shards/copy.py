@@ -65,7 +65,6 @@ class Original(Protocol):
     """The activation, as its copy sees it."""
 
     fence: int
-    was_asked: bool
 
     @property
     def term(self) -> object: ...
@@ -117,6 +116,7 @@ class Copy:
         "_unsaved",
         "_writer",
         "data",
+        "has_failed",
         "has_work",
         "is_held",
         "is_merging",
@@ -142,6 +142,7 @@ class Copy:
         self._is_halfway = False  # it is known to have changed the state
         self.last_merge: int | None = None  # the fence of the last parked state that is saved as merged
         self.has_work = False
+        self.has_failed = False
         self.is_held = False  # by the write of a given state
         self.pause: Pause | None = None  # after that write, for at most `CALLER_TURNS`
         self.is_merging = False
@@ -219,6 +220,7 @@ class Copy:
             return not self._checkpoints
         if (is_whole or self._is_harmless) and not self._checkpoints:
             if not self._try_to_take():
+                self.has_failed = True
                 return False
             self._is_wanted = False
         elif not self._is_unchanged():
@@ -322,10 +324,6 @@ class Copy:
         except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises
             reachable("shards: a state cannot be copied")
             cell: Any = self._control.cell
-            if (
-                self._one.was_asked
-            ):  # its state could be copied at the start, so do not count this as a failed start
-                self._control.ended_by_message = True
             crash(cell, error)
             self._spoil(RemoteError(*exception_parts(error)))
             cell.go_on()

@@ -19,7 +19,6 @@ from msgpack import ExtType, packb, unpackb
 from quorate.core import Codec, DecodeError, EncodeError, TooLarge
 from quorate.core.values.codec import Code
 from quorate.core.values.partly_set import PartlySet, unset_in
-from quorate.core.values.text import without_keys
 from quorate.registry.records.key_order import position
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.state.transactions.parts import Changes, Readable
@@ -108,8 +107,7 @@ class Layout:
         try:
             return self._codec.encode(plain, path, failed=NOT_SAVED)
         except EncodeError as error:
-            text = str(error).replace(error.path, without_keys(error.path), 1)
-            raise StateEncodeError(text, error.path) from error.__cause__
+            raise StateEncodeError(str(error), error.path) from error.__cause__
         except TooLarge as error:
             with suppress(TooLarge):  # the marks of unset fields do not count
                 self._codec.encode(_unmarked(plain))
