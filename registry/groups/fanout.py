@@ -95,6 +95,7 @@ class _LocalGroup:
     queue: deque[tuple[object, int, int, int]] = field(default_factory=deque)
     next_number: int = 0
     size_bytes: int = 0
+    has_objects: bool = False  # has ever had, among its members
 
     def all(self) -> tuple[Receiver, ...]:
         self.receivers = self.receivers or tuple(self.by_serial.values())
@@ -121,7 +122,7 @@ class Fanout:
         group = self._groups.get(key) or self._groups.setdefault(key, _LocalGroup())
         receiver.next_number = group.next_number
         if description_of(type(getattr(receiver.cell, "server", None))) is not NO_SINGLETON:
-            receiver.copy = partial(detached, self._kernel)
+            receiver.copy, group.has_objects = partial(detached, self._kernel), True
         known = group.by_serial.setdefault(receiver.cell.pid.serial, receiver)
         known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
         group.receivers = ()
@@ -169,6 +170,11 @@ class Fanout:
         own = self._replicator.own
         origins = [rows for rows in self._replicator.visible if key in rows.groups]
         data = self._kernel.codec.encode(message) if origins and origins != [own] else b""
+
+        if (
+            key in self._groups and self._groups[key].has_objects
+        ):  # the delivery may come after the publisher has changed it
+            message = detached(self._kernel, message)
 
         def send(rows: Rows) -> int | None:
             here = exclude is not None and (exclude.node, exclude.creation) == (rows.node, rows.creation)

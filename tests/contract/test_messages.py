@@ -209,7 +209,9 @@ async def test_a_long_mailbox_reaches_the_next_process_whole(stage, event):
 @on_stage(Listens)
 async def test_objects_share_no_published_message_with_each_other_or_with_the_publisher(stage):
     await stage.tell("join")
-    stage.sim.node(FIRST).groups.publish("all", message := ["a"])
-    await stage.sim.run_for(0.1)
-    assert heard(stage) == stage.all_are([["a"]])
-    assert len({id(message), *(id(one[0]) for one in heard(stage).values())}) == 1 + len(stage.subjects)
+    for _ in range(300):  # more than one turn of the loop delivers
+        stage.sim.node(FIRST).groups.publish("all", message := ["a"])
+        message.clear()
+    await stage.sim.run_for(1)
+    assert heard(stage) == stage.all_are([["a"]] * 300)
+    assert len({id(one[0]) for one in heard(stage).values()}) == len(stage.subjects)
