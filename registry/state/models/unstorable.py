@@ -23,9 +23,10 @@ class Unstorable(Exception):
     def __init__(self, why: str, path: str = "") -> None:
         super().__init__(why)
         self.path = path
+        self._shown = without_keys(path)
 
     def within(self, step: str) -> None:
-        self.path = step + self.path
+        self.path, self._shown = step + self.path, without_keys(step) + self._shown
 
     @classmethod
     @contextmanager
@@ -37,5 +38,5 @@ class Unstorable(Exception):
             raise
 
     def at(self, place: str) -> EncodeError:
-        path = place + self.path
-        return StateEncodeError(f"{without_keys(path):.300} {NOT_SAVED}: {self}", path)
+        shown = without_keys(place) + self._shown
+        return StateEncodeError(f"{shown:.300} {NOT_SAVED}: {self}", place + self.path)
