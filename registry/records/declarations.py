@@ -40,7 +40,8 @@ class Declaration:
             if not isinstance(kind, type) or kind.__module__.startswith(LIBRARY):
                 continue
             if (given := given_name(kind)) is not None:
-                classes[repr(given)] = [FUNCTION, exports.name_of(kind)] if given != python_path(kind) else []
+                is_named = given != python_path(kind) or description_of(kind).is_named
+                classes[repr(given)] = [FUNCTION, exports.name_of(kind)] if is_named else []
             elif description_of(kind) is not NO_SINGLETON:
                 name = exports.name_of(kind)
                 is_named = name != python_path(kind) or description_of(kind).is_named
@@ -57,7 +58,7 @@ class Declaration:
         return [name for name, parts in self.classes.items() if parts and parts[0] == UNNAMED]
 
     def unnamed_jobs(self) -> list[str]:
-        """The `repr` of each job's name that is its Python path."""
+        """The `repr` of the name of each job without `name=`."""
         return [name for name, parts in self.classes.items() if not parts]
 
     def key(self) -> bytes:

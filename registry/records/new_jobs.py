@@ -7,30 +7,27 @@ from ast import literal_eval
 from collections.abc import Sequence
 
 from quorate.consensus import Store
-from quorate.core import ConfigError, Exports
-from quorate.registry.description import description_of
+from quorate.core import ConfigError
 
-from .declarations import Declaration, given_name
+from .declarations import Declaration
 from .keys import WANTS, encode_name
 from .new_classes import SHOWN
 
 
-def refusal_of_new_job(
-    store: Store, exports: Exports, own: Declaration, earlier: Sequence[Declaration]
-) -> ConfigError | None:
-    """`own` describes the `exports`. `earlier` are the stored declarations."""
+def refusal_of_new_job(store: Store, own: Declaration, earlier: Sequence[Declaration]) -> ConfigError | None:
+    """`own` describes the exports of this node. `earlier` are the stored declarations, the oldest first."""
 
     def exists(name: object) -> bool:
         return store.peek(WANTS + encode_name(name)).value is not None
 
-    unnamed = set(own.unnamed_jobs()).difference(*(version.classes for version in earlier))
-    names = (given_name(kind) for kind in exports.servers().values() if not description_of(kind).is_named)
-    new = [name for name in names if repr(name) in unnamed and not exists(name)]
-    if not new:
-        return None
-    others = {name for version in earlier for name in version.unnamed_jobs()} - own.classes.keys()
-    left = [name for name in map(literal_eval, sorted(others)) if exists(name)][:SHOWN]
-    if not left:
+    latest = {name: version for version in earlier for name in version.classes}
+    undeclared = [name for name in own.unnamed_jobs() if name not in latest]
+    others = [
+        name for name in sorted(latest.keys() - own.classes.keys()) if name in latest[name].unnamed_jobs()
+    ]
+    new = [name for name in map(literal_eval, undeclared) if not exists(name)]
+    left = [name for name in map(literal_eval, others) if exists(name)][:SHOWN]
+    if not (new and left):
         return None
     return ConfigError(
         f"the job {new[0]} is new to the cluster, which has the job {' and '.join(left)}, and this node exports no job of that name. "

@@ -10,6 +10,7 @@ import pydantic
 import pytest
 
 import quorate
+from quorate.consensus import Put
 from quorate.jepsen_like import NodeDied, Simulation, simulate
 
 from . import stage
@@ -178,6 +179,19 @@ def test_a_refused_node_that_stays_open_fails_its_calls_with_the_cause(tmp_path)
     asyncio.run(main(class_at("app.Wallet"), class_at("app.Account")))
 
 
+def test_a_refused_job_leaves_nothing_that_admits_it_at_the_next_start(tmp_path):
+    async def main():
+        async with quorate.Node(store=tmp_path / "q.db", exports=[job("app.send")]) as first:
+            await first.ready()
+            await first.registry.wait_for("app.send")
+            for _ in range(2):
+                async with quorate.Node(store=tmp_path / "q.db", exports=[job("mail.send")]) as node:
+                    assert "would run twice" in str(await node.failed())
+                    await node.store.txn([], [Put(b"later", b"")])  # than any write of its start
+
+    asyncio.run(main())
+
+
 def job(path, name=None):
     async def send():
         RUNS.append((name or path, send.__module__))
@@ -199,10 +213,10 @@ async def test_a_job_that_may_be_renamed_is_refused_until_its_author_decides(ser
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("why", ["named", "exported", "removed", "known"])
+@pytest.mark.parametrize("why", ["named", "named by its path", "exported", "removed", "known"])
 @simulated
 async def test_a_new_job_starts_if_it_can_be_no_other_one(services, why):
-    old, new = job("app.send", "send" if why == "named" else None), job("mail.send")
+    old, new = job("app.send", {"named": "send", "named by its path": "app.send"}.get(why)), job("mail.send")
     await services.deploy("a", old, *[new] * (why == "known"))
     if why == "removed":
         await services.stop("a")
