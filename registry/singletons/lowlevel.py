@@ -75,6 +75,10 @@ class SingletonsLowLevel:
                 require_runnable(function, self._node.runtime)
         self.parts.open(self._get)
 
+    def refuse(self, error: Exception) -> None:
+        """This node cannot take part in its cluster, so its calls fail with the cause instead of waiting."""
+        self._router.refuse(error)
+
     def begin(self) -> None:
         """Take singletons from now on, unless `drain` was called in the meantime."""
         self._record.draining = False

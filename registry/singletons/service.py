@@ -107,7 +107,7 @@ class Singletons:
         opener: Opener | None = None,
     ) -> None:
         def refuse(error: Exception) -> None:
-            self._router.refuse(error)  # its calls fail with the cause, instead of waiting
+            self.lowlevel.refuse(error)
             refused(error)
 
         offer = partial(
