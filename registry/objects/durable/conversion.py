@@ -16,7 +16,7 @@ If `take_over` then changes the state, that may be a second copy, a reset or an 
 so the start is refused unless `own_checkpoints` is True.
 With `own_checkpoints = "formerly"`, the last one counts as inherited.
 
-Earlier releases have left states with a checkpoint, but no mark. Release 0.4 marked each copy, so a checkpoint from its time is the
+A stored state may have a checkpoint, but no mark. If the cluster already marked each copy when it was made, the checkpoint is the
 object's own. If the state began later, that also needs the record `STORED` to be older than the checkpoint. Each `Durable` writes that
 record, but so does a `Singleton` with reminders, hence a warning.
 An older checkpoint may also have been copied long ago: a state does not record when its parts were written.
@@ -103,7 +103,7 @@ class Conversion:
         host, uncopied = self._server._quorate_runtime.host(), self._journal.parts.get(UNCOPIED)
         if uncopied not in (None, self._digest):
             return uncopied == BLANK + self._digest
-        if not host.has_checkpoint_since_0_4():
+        if not host.has_checkpoint_since_marks():
             return False
         if uncopied is None and self._had_content:
             return True

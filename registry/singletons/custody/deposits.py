@@ -2,7 +2,7 @@
 A node with a disk leaves the large states of partitions there too.
 
 The node of each later owner parks a copy, and offers it like its own. The shard's history still says whether a state was taken in,
-so each counts once, however many copies there are. Releases before 0.6.0 do not read these records.
+so each counts once, however many copies there are.
 
 A shard has one record: the byte `DEPOSIT_VERSION`, and then its states as in the file of `records/parking.py`. A state that does not
 fit there is stored in the same form as pieces (`records/pieces.py`), which are deleted when the history no longer lists it.

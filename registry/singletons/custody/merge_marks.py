@@ -4,7 +4,7 @@ An owner merges a parked state, and is cut off before it has recorded that. If t
 mixed with their own changes, and no base could tell the two apart. So an owner that cannot save around a merge first marks its ownership.
 While the state of a marked ownership is missing, later owners leave alone the states that it may contain.
 
-That ends when the state is taken in or is overdue, or when its node finds that it has none. Earlier releases do not read the marks.
+That ends when the state is taken in or is overdue, or when its node finds that it has none.
 
 The key of a mark has the byte `VERSION`, the fence and the hash of the shard's name. Its value is that name.
 """

@@ -76,7 +76,9 @@ class Look(NamedTuple):
     problem: str
     dicts: Sequence[bytes] = ()  # the names of such fields of a model, because an empty one has no parts
     also_stored: dict[str, int] | None = None  # see `EntityInfo`
-    marks: dict[bytes, bytes] | None = None  # the parts in `LAYOUT_MARKS`, and `IMPORTED`; 0.4.0 sends none
+    marks: dict[bytes, bytes] | None = (
+        None  # the parts in `LAYOUT_MARKS`, and `IMPORTED`; None if parts are omitted
+    )
 
 
 class Lowest:

@@ -211,5 +211,5 @@ def why_no_answer(node: str, error: Exception) -> str:
     elif isinstance(error, RemoteError):
         text = error.text or error.type_name
     elif isinstance(error, NoProcess):
-        text = "it is stopping, or runs an earlier release"
+        text = "it is stopping"
     return f"{node} has not answered: {text or type(error).__name__}"

@@ -64,10 +64,8 @@ async def line_of(kind: str, key: bytes, look: Look) -> dict[str, Any]:
     line |= {"omitted": look.omitted, "class": kind, "exact": FORMAT}
     if look.problem or (look.checkpoint is not None and not (look.parts or look.dicts)):
         return line | {"lacks": look.problem or "it has a checkpoint in place of the state of a Durable"}
-    if look.omitted:
+    if look.omitted or look.marks is None:
         return line | {"lacks": "it is over 1 MiB"}
-    if look.marks is None:
-        return line | {"lacks": "its owner runs an earlier release of Quorate"}
     content = dict(zip(look.parts[::2], look.parts[1::2], strict=True)) | look.marks
     line["last_import"] = content.pop(IMPORTED, b"")[:ID_BYTES].hex()
     _set_version(content, look.version)

@@ -83,12 +83,7 @@ async def untagged(given: Any, pace: Pace, nesting: int = 0) -> Any:
                 f'{given} may have been rounded, as by jq. Write {{"$int": "..."}} or {{"$float": "..."}}'
             )
         case list():
-            members = list(given)
-            for index, one in enumerate(
-                given
-            ):  # in Python 3.11, a comprehension would halve the possible depth
-                members[index] = await untagged(one, pace, nesting)
-            return members
+            return [await untagged(one, pace, nesting) for one in given]
         case dict() if is_object(given):
             return {key: await untagged(one, pace, nesting) for key, one in given.items()}
         case {"$type": str(name), "$unset": dict(defaults), **rest}:
@@ -120,7 +115,7 @@ async def untagged(given: Any, pace: Pace, nesting: int = 0) -> Any:
 def _in_its_zone(code: int, body: Any) -> Any:
     """Convert a time that was given an offset besides its zone.
 
-    The decoder ignores such an offset. It cannot refuse it, because imports of 0.5.0 have stored some.
+    The decoder ignores such an offset. It cannot refuse it, because stored states have some.
     """
     match code, body:
         case Code.LOCAL_DATETIME, [str(text), _, str(zone), *rest] if zone:

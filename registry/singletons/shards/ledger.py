@@ -5,7 +5,6 @@ moves with the shard. The checkpoint that contains it empties its record in the 
 offered again, so it counts once.
 
 An owner may be cut off between a merge and that write. Then the state that it leaves `holds` one that still waits, and takes its place.
-Only if one of the two owners is of an earlier release may both have merged it.
 
 A state was based either on its owner's last confirmed checkpoint, or on one in doubt. So whoever overwrites the last record of an earlier
 owner notes its revision.
@@ -14,8 +13,8 @@ owner notes its revision.
     1, fence of the owner, hash of the key        ->  the revision
     2, eight zeros, hash of the key               ->  a fence: no state of an activation up to it counts, because the object has retired
 
-If a state and its base fit into no record, they are stored as pieces (`records/pieces.py`). In their place, the record has bytes that no
-release can decode, and at its end the hash of the data. So an owner of an earlier release leaves the state waiting.
+If a state and its base fit into no record, they are stored as pieces (`records/pieces.py`). In their place, the record has bytes that do not
+decode, and at its end the hash of the data.
 
 No encoded name begins with these bytes. Records of eight bytes are removed together with the empty ones of deleted objects.
 """
@@ -143,7 +142,7 @@ class Ledger:
     def addition(
         self, key: bytes, left: Left, base: bytes | None, at: float = 0.0
     ) -> tuple[list[Compare], list[Put], list[Put]]:
-        """The transaction after which a state waits for `reconcile`, and the pieces to store first. Earlier releases ignore the time `at`."""
+        """The transaction after which a state waits for `reconcile`, and the pieces to store first."""
         path, retired = self._path(_STATE, left.run, key), self._path(_RETIRED, 0, key)
         guards = [absent(path), unchanged(retired, revision_of(self._store.peek(retired).value))]
         state, later = left.interrupted or left.state, [bool(left.interrupted), at]
@@ -238,7 +237,7 @@ def waits_for(item: KeyValue, head: bytes) -> bytes | None:
 
 
 def waits_since(item: KeyValue) -> float | None:
-    """The time of day at which a waiting state was stored. None: an earlier release has stored it."""
+    """The time of day at which a waiting state was stored. None: its record ends before that field."""
     return next(iter(unpack(item.value[FENCE_BYTES:])[6:]), None)
 
 
