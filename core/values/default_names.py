@@ -6,8 +6,7 @@ from pathlib import PurePath
 from types import ModuleType
 
 from quorate.core.runtime.program import KNOWN_AS, SCRIPT
-
-from .moved import released_name
+from quorate.formats.moved import released_name
 
 LIBRARY = "quorate."  # begins the names of its own types
 

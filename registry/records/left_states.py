@@ -9,10 +9,10 @@ from math import inf
 
 from quorate.consensus import KeyValue
 from quorate.core import Codec, Disk
+from quorate.formats.old_data import unlisted_paths
 
 from .keys import CHECKPOINTS, DEPOSITS, HISTORIES, MEMBERS, OWNERS
 from .members import decode_member, member_key
-from .old_data import unlisted_paths
 from .parking import ParkedState, Parking, decode_deposit
 from .singleton_records import History, decode_history, decode_owner, encode_history, states_on_nodes
 from .state_files import DIRECTORY, read_file, write_file

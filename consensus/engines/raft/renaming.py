@@ -19,8 +19,7 @@ from quorate.consensus.raft.types import EntryBatch, TermRun
 from quorate.consensus.storage import DataDir, RaftStorage
 from quorate.consensus.storage.datadir import refused
 from quorate.consensus.storage.replacement import replace_log
-
-from . import format_1
+from quorate.formats import format_1
 
 
 async def rename_replicas(data_dir: DataDir, moved: Mapping[str, str]) -> None:

@@ -6,12 +6,12 @@ from functools import partial
 
 from quorate.consensus import Compare, KeyValue
 from quorate.core import DecodeError, sleep
+from quorate.formats.old_data import old_job_record
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.objects.schedule import Schedule
 from quorate.registry.records.job_records import JobRecord, decode_both, encode_jobs, undeclared
 from quorate.registry.records.keys import COMMANDS, JOBS, decode_name
-from quorate.registry.records.old_data import old_job_record
 
 from .lease import GuardedRecord, Lease, Write, revision_of
 

@@ -8,7 +8,7 @@ from quorate.consensus.engines.sql.sqlite_url import require_absolute, sqlite_pa
 from quorate.core import ConfigError
 from quorate.core.values.passwords import refuse_missing_slashes
 from quorate.core.values.saved_text import setting
-from quorate.registry.records.old_data import old_states_file
+from quorate.formats.old_data import old_states_file
 
 from .port import StateStore
 from .redis_url import is_redis_url

@@ -2,7 +2,7 @@
 
 A missing field or record needs nothing here: its reader has a default. See `stores/setting.py` and `stores/tenancy.py`.
 
-No `History` lists the parked states of 0.1.0, `parked/<hash of the name>-<fence>.parked`. `custody/unlisted.py` delivers them.
+No `History` lists the parked states of 0.1.0, `parked/<hash of the name>-<fence>.parked`. `unlisted.py` delivers them.
 Each file is one record: length, CRC-32C, and `[name, fence, node, state]`. That release listed the opposite in the store: the
 last fences whose states had reached the next owner. The conversion of a data directory keeps those lists under `RECEIVED`.
 """
@@ -15,11 +15,10 @@ from pathlib import Path
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import ConfigError, DecodeError, Disk, unpack
 from quorate.core.values.saved_text import setting
-
-from .job_records import JobRecord
-from .parking import HEAD, ParkedState, framed
-from .state_files import DIRECTORY
-from .state_files import read_file as read_file  # noqa: PLC0414 -- for the readers of these files
+from quorate.registry.records.job_records import JobRecord
+from quorate.registry.records.parking import HEAD, ParkedState, framed
+from quorate.registry.records.state_files import DIRECTORY
+from quorate.registry.records.state_files import read_file as read_file  # noqa: PLC0414 -- for the readers of these files
 
 log = logging.getLogger("quorate.registry")
 

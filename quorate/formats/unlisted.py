@@ -12,9 +12,9 @@ from typing import Any
 
 from quorate.consensus import KeyValue, StoreError
 from quorate.core import Disk, QuorateError, Ref, sleep
+from quorate.formats.old_data import RECEIVED, decode_unlisted, read_file, unlisted_paths
 from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.records.keys import WANTS, decode_name
-from quorate.registry.records.old_data import RECEIVED, decode_unlisted, read_file, unlisted_paths
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import decode_spec
 from quorate.registry.records.state_files import DIRECTORY
