@@ -366,11 +366,11 @@ def test_a_cookie_that_others_can_read_is_refused(
 
 
 @pytest.mark.parametrize("arguments", [[], ["-h"], ["--help"], ["--help", "node"]])
-def test_help_names_every_command_once_in_its_group(arguments, capsys) -> None:
+def test_help_names_every_command_once_and_the_common_ones_first(arguments, capsys) -> None:
     assert main(arguments) == DONE
     shown = capsys.readouterr().out
-    assert re.findall(r"^(\w+):$", shown, re.MULTILINE) == ["Run", "Look", "Steer", "Recover", "Test"]
     listed = re.findall(r"^  ([a-z-]+)  ", shown, re.MULTILINE)
+    assert listed[:7] == ["demo", "node", "status", "health", "drain", "ui", "jepsen"]
     assert sorted(listed) == sorted(typer.main.get_command(app).commands)
     assert max(map(len, shown.splitlines())) <= 80
 
