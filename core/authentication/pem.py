@@ -1,6 +1,6 @@
 """Reads PEM files as editors, shells and secret stores leave them.
 
-OpenSSL skips a block that is indented, on one line or in UTF-16, without an error. In a bundle, that would silently drop a CA.
+OpenSSL skips a block that is indented or on one line, without an error. In a bundle, that would silently drop a CA.
 So the blocks are found here, and OpenSSL gets a clean copy if it needs one.
 """
 
@@ -15,12 +15,11 @@ from quorate.core.runtime.real import private_path
 from quorate.core.values.saved_text import decode_saved, read_limited
 
 LIMIT_BYTES = 4 * 2**20
-# PEM is ASCII. Without these bytes, a file is readable even if `>>` has appended UTF-16 to UTF-8.
-_NOT_ASCII = bytes([0, *range(128, 256)])
 # A block begins a line, or follows another. So one that is commented out stays out.
 _BEGIN = re.compile(r"""(?:^|(?<=-----))[ \t"']*-----BEGIN ([A-Z0-9 ]+)-----""", re.MULTILINE)
 _HEADER = re.compile(r"^[ \t]*([\w-]+:.*\n)", re.MULTILINE)
 _BASE64 = re.compile(r"[A-Za-z0-9+/=]+")
+_DER = b"\x30\x81", b"\x30\x82", b"\x30\x77"
 _WIDTH = 64
 
 
@@ -40,7 +39,11 @@ class Pem:
             data = read_limited(path, what, LIMIT_BYTES)
         except OSError as error:
             raise ConfigError(f"cannot read {what}: {error.strerror or error}") from error
-        text = decode_saved(data.translate(None, _NOT_ASCII), what)
+        if data.startswith(_DER):
+            raise ConfigError(
+                f"{what} is in DER or PKCS #12. Convert it to PEM, with `openssl x509`, `openssl pkey` or `openssl pkcs12`"
+            )
+        text = decode_saved(data, what)
         blocks = _blocks_in(re.sub(r"(?m)^[ \t]*#.*", "", text).replace("\\r", "").replace("\\n", "\n"), what)
         if not any(found.endswith(label) for found, _ in blocks):
             raise ConfigError(
@@ -87,8 +90,6 @@ def _instead(data: bytes, labels: list[str]) -> str:
         return f"it has only {', '.join(dict.fromkeys(labels))}. Check that it is the right file"
     if not data.strip():
         return "it is empty"
-    if data.startswith((b"\x30\x81", b"\x30\x82", b"\x30\x77")):
-        return "it is in DER or PKCS #12. Convert it to PEM, with `openssl x509`, `openssl pkey` or `openssl pkcs12`"
     if data.lstrip().startswith(b"LS0tLS1CRUdJT"):
         return "it is encoded in base64 once more, as in a Kubernetes Secret. Decode it with `base64 -d`"
     return "it is not a PEM file, or that line is changed"

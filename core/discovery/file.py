@@ -36,7 +36,7 @@ class SharedFile(Discovery):
         """Return the peers, and the first problem. Invalid peers are included, so that the node's status shows them."""
         what = f"the discovery file {self._path}"
         try:
-            text = read_saved(self._path, what, LIMIT_BYTES, strict=False)  # a comment may be in any encoding
+            text = read_saved(self._path, what, LIMIT_BYTES)
         except FileNotFoundError:
             return set(), f"{self._path} does not exist yet, so no node is found by it"
         peers: set[str] = set()
@@ -47,10 +47,5 @@ class SharedFile(Discovery):
                 try:
                     parse_seed(peer)
                 except ConfigError as error:
-                    cause = (
-                        "it is not valid UTF-8; save the file as UTF-8"
-                        if {"\0", "\ufffd"} & set(peer)
-                        else error
-                    )
-                    problem = problem or f"{what} has an invalid peer in line {number}: {cause}"
+                    problem = problem or f"{what} has an invalid peer in line {number}: {error}"
         return peers, problem

@@ -12,13 +12,13 @@ from contextlib import closing, suppress
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-from quorate.core import QuorateError, RemoteError, TooLarge
+from quorate.core import QuorateError, TooLarge
 from quorate.registry.singletons.entities.lines import LINE_CHARACTERS, TOO_LONG, key_of
 from quorate.registry.singletons.entities.tags import TOO_DEEP
 
 from . import output
 from .failures import DONE, FAILED, UNREACHABLE
-from .json_documents import Document, Documents
+from .json_documents import NOT_UTF_8, Document, Documents
 
 BATCH_LINES, BATCH_BYTES, BATCHES = 50, 256 * 1024, 4
 PROGRESS_LINES = 1000
@@ -65,9 +65,7 @@ class Import:
         return UNREACHABLE if self.counts["unknown"] else DONE if is_done else FAILED
 
     async def run(self, file: Any, send: Send) -> None:
-        source = io.BufferedReader(file)
-        encoding = json.detect_encoding((await asyncio.to_thread(source.peek, 4))[:4])
-        lines = io.TextIOWrapper(source, encoding, "surrogateescape" if "8" in encoding else "replace")
+        lines = io.TextIOWrapper(file, "utf-8-sig", "surrogateescape")
         found, sending = iter(Documents(lines)), list[asyncio.Task[None]]()
         with lines, closing(sqlite3.connect("")) as seen:  # a temporary file, so memory stays flat
             seen.execute("CREATE TABLE seen (key BLOB PRIMARY KEY, place) WITHOUT ROWID")
@@ -87,7 +85,7 @@ class Import:
 
     def _checked(self, document: Document, seen: sqlite3.Connection) -> _Line | None:
         """Returns None if it is refused."""
-        place = _place(document)
+        place = document.place
         try:
             line = _parsed(document)
             key = key_of(line)
@@ -97,18 +95,12 @@ class Import:
             if seen.execute("INSERT OR IGNORE INTO seen VALUES (?, ?)", (key, place)).rowcount:
                 return _Line(place, text)
             why = f"{seen.execute('SELECT place FROM seen WHERE key = ?', (key,)).fetchone()[0]} has the same key"
-        except json.JSONDecodeError as error:
-            place = _place(document, error.lineno - 1)
-            column = error.colno + (document.column if error.lineno == 1 else 0)
-            why = f"invalid JSON in column {column}: {error.msg}"
         except UnicodeError:
-            why = "it is not in UTF-8. Save the file in that encoding"
+            why = NOT_UTF_8
         except RecursionError:
             why = TOO_DEEP
         except (ValueError, ArithmeticError, QuorateError) as error:
             why = str(error)
-        if document.skipped_to:
-            why += f". The text up to {document.skipped_to} is skipped"
         self._note(place, "refused", why)
         return None
 
@@ -141,26 +133,18 @@ def _batch(found: Iterator[Document]) -> list[Document]:
     batch, size_bytes = [], 0
     for document in found:
         batch.append(document)
-        size_bytes += len(document.data or b"")
+        size_bytes += len(document.text)
         if len(batch) == BATCH_LINES or size_bytes >= BATCH_BYTES:
             break
     return batch
 
 
-def _place(document: Document, further_lines: int = 0) -> str:
-    line = f"line {document.line + further_lines}"
-    return f"{line}, item {document.item}" if document.item else line
-
-
 def _parsed(document: Document) -> Any:
     if document.problem:
         raise ValueError(document.problem)
-    if document.is_too_deep:
-        raise ValueError(TOO_DEEP)
-    if document.data is None or len(document.data.translate(None, b" \t\n")) > LINE_CHARACTERS:
+    if len(document.text.encode().translate(None, b" \t\n")) > LINE_CHARACTERS:
         raise ValueError(TOO_LONG)
-    text = document.data.rstrip().decode()
-    return json.loads(text, object_pairs_hook=_without_repetition, parse_float=_unrounded)
+    return json.loads(document.text, object_pairs_hook=_without_repetition, parse_float=_unrounded)
 
 
 async def _send_alone(text: str, send: Send) -> Any:
@@ -171,7 +155,3 @@ async def _send_alone(text: str, send: Send) -> Any:
         return (await send([zlib.compress(text.encode())]))[0]
     except TooLarge as error:
         return "refused", f"{error}. Import it with import_state in Python"
-    except RemoteError as error:
-        if error.type_name != "UnicodeDecodeError":
-            raise
-        return "refused", "it is too long for a node of Quorate 0.5.0. Upgrade that node"

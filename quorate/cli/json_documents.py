@@ -1,244 +1,126 @@
 """Splits a file of JSON into *documents*, in bounded memory: its objects, whether they follow each other or are the items of arrays.
 
-A parser would read a whole array, and stop at the first error. So this module only follows strings and brackets, and the caller parses
-each document. In valid JSON, line ends and indentation mean nothing.
-
-They matter after damage, when the brackets cannot be trusted. The next document then begins at a line that starts with `{`, and is
-indented no further than the damaged one.
+The parser of `json` finds the end of each one. Invalid JSON ends the file, because the text behind it may be the inside of a state.
 """
 
+import json
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import TextIO
+from typing import NamedTuple, TextIO
 
-HELD_BYTES = 32 * 1024 * 1024  # of one document, with its indentation
-DEPTH_LIMIT = 900  # every Python parses that, and the later ones much more
+from quorate.registry.singletons.entities.lines import TOO_LONG
+from quorate.registry.singletons.entities.tags import TOO_DEEP
+
+HELD_CHARACTERS = 32 * 1024 * 1024  # of one document, with its indentation
 READ_CHARACTERS = 64 * 1024
-_NEAR_BYTES = 256  # how far the reader looks back or ahead
+NOT_UTF_8 = "it is not UTF-8, but in another encoding. Save the file as UTF-8"
 
-_BOM = re.compile(rb"(?:\xef\xbb\xbf)?")  # files that were joined have several
-_SPACE = re.compile(rb"\s*(?:\xef\xbb\xbf\s*)*")
-_INDENT = re.compile(rb"[ \t]*")
-_LINE = re.compile(rb"[^\n]*")
-_PLAIN = re.compile(rb'(?:[^"{}\[\]\n]+|"[^"\\\n]*"){0,1000}')
-_STRING = re.compile(rb'(?:[^"\\\n]+|\\.){0,1000}')
-_SIMPLE_ITEM = re.compile(rb'(?:null|true|false|[-\d][-+.\deE]*|"[^"\n]*")(?=\s*[,\]])')
+_SPACE = re.compile(r"[ \t\n\ufeff]*")  # files that were joined have several byte order marks
+_NOT_TEXT = re.compile(r"[\0\udc80-\udcff]")
+_PARSER = json.JSONDecoder(parse_int=str, parse_float=str)  # the caller checks the numbers
 
 
-@dataclass(slots=True)
-class Document:
-    line: int
-    column: int  # the number of characters before it in its line
-    item: int  # its number in an array, or 0
-    data: bytes | None = None  # None if it is over `HELD_BYTES`
-    is_too_deep: bool = False
-    problem: str = ""  # damage that `data` does not show
-    skipped_to: str = ""  # the end of damage that may hide further documents
+class Document(NamedTuple):
+    """With a `problem`, it has no text, and is the last one."""
+
+    place: str
+    text: str
+    problem: str = ""
 
 
-class _Window:
-    """The text from the start of a document, as UTF-8. `line` and `column` are those of its first byte."""
-
-    def __init__(self, file: TextIO) -> None:
-        self._file = file
-        self._data = bytearray()
-        self._dropped = 0
-        self._at = 0
-        self.line = 1
-        self.column = 0
-
-    @property
-    def position(self) -> int:
-        return self._dropped + self._at
-
-    def step(self, count: int = 1) -> None:
-        self._at += count
-
-    def skip(self, pattern: re.Pattern[bytes]) -> str:
-        """Pass what matches, and return the next byte, or "" at the end of the file."""
-        while True:
-            if found := pattern.match(self._data, self._at):
-                self._at = found.end()
-            if self._at < len(self._data):
-                return chr(self._data[self._at])
-            if not self._read():
-                return ""
-
-    def ahead(self) -> bytes:
-        while len(self._data) < self._at + _NEAR_BYTES and self._read():
-            pass
-        return bytes(self._data[self._at : self._at + _NEAR_BYTES])
-
-    def previous(self) -> bytes:
-        """The last byte that is no space, or b"" if none is near."""
-        return bytes(self._data[max(0, self._at - _NEAR_BYTES) : self._at].rstrip()[-1:])
-
-    def back_to(self, position: int) -> None:
-        """Does nothing if that text is no longer held."""
-        if position >= self._dropped:
-            self._at = position - self._dropped
-
-    def take(self) -> bytes | None:
-        """Begin anew at the position. Returns the text before it, unless that was too long."""
-        data = bytes(self._data[: self._at]) if self.position <= HELD_BYTES else None
-        self._drop(self._at)
-        self._dropped = 0
-        return data
-
-    def _drop(self, count: int) -> None:
-        if line_start := self._data.rfind(b"\n", 0, count) + 1:
-            self.line += self._data.count(b"\n", 0, count)
-            self.column = 0
-        self.column += len(self._data[line_start:count].decode("utf-8-sig", "ignore"))
-        del self._data[:count]
-        self._dropped += count
-        self._at -= count
-
-    def _read(self) -> bool:
-        if self._at > HELD_BYTES + HELD_BYTES // 2:
-            self._drop(HELD_BYTES // 4)
-        text = self._file.readline(READ_CHARACTERS)
-        self._data += text.encode(errors="surrogateescape")
-        return bool(text)
+class _Unreadable(Exception):
+    """The file cannot be read any further."""
 
 
 class Documents:
-    """Those of one file. All text besides spaces and the punctuation of arrays belongs to one of them."""
+    """Those of one file, which was opened with `errors="surrogateescape"`."""
 
     def __init__(self, file: TextIO) -> None:
-        self._text = _Window(file)
-        self._arrays = 0  # that are open
-        self._items = 0
+        self._file = file
+        self._text, self._at = "", 0
+        self._line, self._column = 1, 1  # those of `_at`
+        self._place = ""  # of the first document that was not passed on
 
     def __iter__(self) -> Iterator[Document]:
-        text, is_whole = self._text, True
-        while first := self._skip_separators():
-            self._items += 1
-            document = Document(text.line, text.column, self._items if self._arrays else 0)
-            if first == "{":
-                is_whole = self._skip_object(document)
-            elif size := self._simple_item():
-                is_whole = True
-                text.step(size)
+        try:
+            while first := self._next():
+                self._place = f"line {self._line}"
+                if first == "[":
+                    yield from self._items()
+                else:
+                    yield self._single()
+        except _Unreadable as error:
+            yield Document(self._place, "", f"{error}. Nothing from here on is imported")
+
+    # A surplus brace ends an object early. It may be valid then, and only the text after it shows that it lacks fields.
+
+    def _single(self) -> Document:
+        text, last_line = self._object(), self._line
+        following = self._next()
+        if following not in ("{", "[", "") and (self._line == last_line or following in ',}]"'):
+            raise self._invalid("more text follows the end of the object")
+        return Document(self._place, text)
+
+    def _items(self) -> Iterator[Document]:
+        self._pass(self._at + 1)
+        number = 0
+        while self._next() != "]":
+            number += 1
+            self._place = f"line {self._line}, item {number}"
+            text = self._object()
+            if self._next() == ",":
+                self._pass(self._at + 1)
+                expected = "{"
             else:
-                is_whole = False
-                self._skip_damage(document)
-            document.data = text.take()
-            is_whole = is_whole and self._ends_cleanly(document)
-            if not is_whole:
-                document.skipped_to = self._end_of_damage(document)
-            yield document
-        if self._arrays and is_whole:
-            last = text.line - (text.column == 0)
-            yield Document(last, 0, 0, b"", problem='the array lacks its "]", so the file may be cut short')
+                expected = "]"
+            if self._next() != expected:
+                raise self._invalid('expecting another object, or the "]" of the array')
+            yield Document(self._place, text)
+        self._pass(self._at + 1)
 
-    def _end_of_damage(self, document: Document) -> str:
-        """Returns "" for a single line outside an array."""
-        text = self._text
-        is_in_line = text.column > document.column
-        last = text.line if is_in_line else text.line - 1
-        if last == document.line and not document.item:
-            return ""
-        return f"line {last}, column {text.column}" if is_in_line else f"the end of line {last}"
-
-    def _skip_separators(self) -> str:
-        """Returns the first byte of the next document."""
+    def _object(self) -> str:
+        if self._next() != "{":
+            raise self._invalid("expecting an object")
         while True:
-            found = self._text.skip(_SPACE)
-            if found == "[":
-                self._arrays += 1
-                self._items = 0
-            elif found == "]" and self._arrays:
-                self._arrays -= 1
-            elif found != ",":
-                self._text.take()
-                return found
-            self._text.step()
+            try:
+                return self._pass(_PARSER.raw_decode(self._text, self._at)[1])
+            except RecursionError:
+                raise _Unreadable(TOO_DEEP) from None
+            except json.JSONDecodeError as error:
+                # No token spans lines. So more text can only help if the error is in the last line.
+                if self._text.find("\n", error.pos) >= 0 or not self._read():
+                    self._pass(error.pos)
+                    raise self._invalid(error.msg) from None
 
-    def _simple_item(self) -> int:
-        """The size of the number, text or constant that follows in an array, or 0."""
-        found = _SIMPLE_ITEM.match(self._text.ahead()) if self._arrays else None
-        return found.end() if found else 0
+    def _invalid(self, cause: str) -> _Unreadable:
+        if _NOT_TEXT.search(self._text, self._at, self._at + 2):
+            return _Unreadable(NOT_UTF_8)
+        if not self._text[self._at :]:
+            cause = "the file ends there, so it may be cut short"
+        return _Unreadable(f"invalid JSON in line {self._line}, column {self._column}: {cause}")
 
-    def _skip_object(self, document: Document) -> bool:
-        """Returns whether it is closed. Otherwise, the position is that of the next document."""
-        text, depth = self._text, 0
-        is_one_line = is_indented = True
-        restart = 0  # where the next document begins, if this one turns out to be cut short
-        while found := text.skip(_PLAIN):
-            if document.is_too_deep or text.position > HELD_BYTES:
-                if restart:
-                    break
-                if is_one_line and not document.item:
-                    self._skip_damage(document)  # much faster
-                    break
-            if found == '"':
-                self._skip_string()
-            elif found == "\n":
-                is_one_line = False
-                first = self._next_line(document)
-                if first == "{" and is_indented:
-                    restart = text.position
-                if first == "{" and not self._expects_value(depth):
-                    break
-                is_indented = is_indented and first not in ('"', "{")
-            elif found in "{[":
-                if depth == 1 and found == "{" and document.item and text.previous() == b",":
-                    break
-                text.step()
-                depth += 1
-                document.is_too_deep |= depth > DEPTH_LIMIT
-            elif found in "}]":
-                text.step()
-                depth -= 1
-                if depth == 0 and found == "}":
-                    return True
-                if depth == 0:
-                    self._skip_damage(document)
-                    break
-        if restart:
-            text.back_to(restart)
-        return False
+    def _next(self) -> str:
+        """Pass white space, and return the next character, or "" at the end of the file."""
+        while True:
+            if space := _SPACE.match(self._text, self._at):
+                self._pass(space.end())
+            if self._at < len(self._text) or not self._read():
+                return self._text[self._at : self._at + 1]
 
-    def _expects_value(self, depth: int) -> bool:
-        return self._text.previous() in (b":[," if depth > 1 else b":")
+    def _pass(self, end: int) -> str:
+        """Returns the text up to there."""
+        text, self._at = self._text[self._at : end], end
+        if lines := text.count("\n"):
+            self._line, self._column = self._line + lines, len(text) - text.rindex("\n")
+        else:
+            self._column += len(text)
+        return text
 
-    def _skip_string(self) -> None:
-        """A damaged one ends with its line."""
-        text = self._text
-        text.step()
-        while (found := text.skip(_STRING)) not in ('"', "\n", ""):
-            if found == "\\":
-                text.step(2 if text.ahead()[1:2] in (b'"', b"\\") else 1)
-        if found == '"':
-            text.step()
-
-    def _next_line(self, document: Document) -> str:
-        """Pass a line end and the indentation. Returns the next byte, or "" if the line is empty, or indented further than the document."""
-        text = self._text
-        text.step()
-        text.skip(_BOM)
-        start = text.position
-        first = text.skip(_INDENT)
-        return first if first != "\n" and text.position - start <= document.column else ""
-
-    def _skip_damage(self, document: Document) -> None:
-        while self._text.skip(_LINE):
-            if self._next_line(document) in ("{", "["):
-                return
-
-    def _ends_cleanly(self, document: Document) -> bool:
-        """A surplus brace ends an object early. It may be valid then, and only the text after it shows that it lacks fields."""
-        text = self._text
-        is_one_line = text.line == document.line
-        if self._skip_separators() in ("{", "") or self._simple_item():
-            return True
-        if (is_one_line and text.line > document.line) or (document.item and not self._arrays):
-            return True
-        document.problem = (
-            f"invalid JSON: more text follows its end, in line {text.line}, column {text.column + 1}"
-        )
-        self._skip_damage(document)
-        text.take()
-        return False
+    def _read(self) -> bool:
+        """Double the text that is held. Returns False at the end of the file."""
+        held = len(self._text) - self._at
+        if held >= HELD_CHARACTERS:
+            raise _Unreadable(TOO_LONG)
+        if more := self._file.read(min(max(held, READ_CHARACTERS), HELD_CHARACTERS - held)):
+            self._text, self._at = self._text[self._at :] + more, 0
+        return bool(more)

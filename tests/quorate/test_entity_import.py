@@ -22,7 +22,7 @@ import quorate
 from quorate.cli import json_documents
 from quorate.cli.entity_import import Import
 from quorate.cli.failures import FAILED, UNREACHABLE, USAGE
-from quorate.core import RemoteError, TooLarge
+from quorate.core import TooLarge
 from tests.support import run
 
 from . import test_entity_commands as commands
@@ -43,11 +43,17 @@ def read(data):
     return sent
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_is_read_as_editors_and_jq_save_it(encoding):
     pretty = "\n".join(json.dumps(one, indent=2) for one in LINES)
     for text in (TEXT, TEXT.strip(), pretty, *(TEXT.replace("\n", end) for end in ("\r\n", "\r", " \n\n  "))):
         assert read(text.encode(encoding)) == LINES
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+def test_another_encoding_is_named_as_the_cause(encoding, capsys):
+    assert read(TEXT.encode(encoding, "replace")) == []
+    assert capsys.readouterr().err.startswith("line 1: refused: it is not UTF-8, but in another encoding")
 
 
 def joined(lines, **options):
@@ -88,60 +94,57 @@ def test_spaces_and_the_size_of_reads_mean_nothing(value, write, size, random):
 
 @pytest.mark.parametrize("form", ["%s\n%s\n%s\n", "[\n%s,\n%s,\n%s\n]"])
 @pytest.mark.parametrize("indent", [None, 1])
-def test_an_object_that_is_cut_anywhere_costs_no_other(form, indent, capsys):
+def test_an_object_that_is_cut_anywhere_ends_the_import(form, indent, capsys):
     first, whole, last = (json.dumps(one, indent=indent) for one in between([{"b": "\\"}, 1]))
     for end in range(1, len(whole)):
-        assert read((form % (first, whole[:end], last)).encode()) == LINES
-        assert capsys.readouterr().err.count("refused") == 1
+        assert read((form % (first, whole[:end], last)).encode()) == LINES[:1]
+        (refusal,) = capsys.readouterr().err.splitlines()
+        assert refusal.endswith("Nothing from here on is imported")
 
 
 @LAYOUTS
 def test_a_mistake_is_named_by_its_line_and_column(write, indent, capsys):
     text = write(between([True]), indent=indent).replace("true", "True")
     before = text.partition("True")[0].split("\n")
-    assert read(text.encode()) == LINES
-    item = "" if write is joined else ", item 2"
-    assert (
-        f"line {len(before)}{item}: refused: invalid JSON in column {len(before[-1]) + 1}:"
-        in capsys.readouterr().err
-    )
+    assert read(text.encode()) == LINES[:1]
+    assert f"invalid JSON in line {len(before)}, column {len(before[-1]) + 1}:" in capsys.readouterr().err
 
 
-def test_damage_says_how_far_it_reaches(capsys):
-    assert read(b'[{"key": 1, ' + json.dumps(LINES)[1:].encode()) == LINES
-    assert "up to line 1, column 12 is skipped" in capsys.readouterr().err
-    assert read(b"a title\nof two lines\n" + TEXT.encode()) == LINES
-    assert "up to the end of line 2 is skipped" in capsys.readouterr().err
-
-
-def test_a_surplus_brace_does_not_import_half_a_state(capsys):
-    assert read(b'{"key": 1, "version": 0, "state": {"a": {}}}, "b": 2}}\n' + TEXT.encode()) == LINES
-    assert "line 1: refused: invalid JSON: more text follows" in capsys.readouterr().err
+@pytest.mark.parametrize("form", ["%s\n%s", "[%s,\n%s]"])
+@pytest.mark.parametrize("space", [" ", "\n"])
+def test_a_surplus_brace_does_not_import_half_a_state(form, space, capsys):
+    damaged = '{"key": 1, "version": 0, "state": {"a": {}}}' + space + ', "b": 2}}'
+    assert read((form % (damaged, json.dumps(LINES[0]))).encode()) == []
+    assert re.match("line 1.*: refused: invalid JSON", capsys.readouterr().err)
 
 
 def test_an_array_with_other_items_or_without_its_end_says_so(capsys):
-    assert read(json.dumps([LINES[0], None, LINES[1]])[:-1].encode()) == LINES
-    assert capsys.readouterr().err.splitlines() == [
-        "line 1, item 2: refused: it is no JSON object",
-        'line 1: refused: the array lacks its "]", so the file may be cut short',
-    ]
+    assert read(json.dumps([*LINES, None]).encode()) == LINES[:1]
+    assert "expecting another object" in capsys.readouterr().err
+    assert read(json.dumps(LINES)[:-1].encode()) == LINES[:1]
+    assert re.match("line 1, item 2: refused: .* may be cut short", capsys.readouterr().err)
+
+
+def test_text_below_the_objects_costs_none_of_them(capsys):
+    assert read(TEXT.encode() + b"2 exported") == LINES
+    assert capsys.readouterr().err.startswith("line 3: refused: invalid JSON")
 
 
 @LAYOUTS
-def test_deep_nesting_is_refused_on_every_python(write, indent, capsys):
-    text = write(between(True), indent=indent).replace("true", "[" * 2000 + "]" * 2000)
-    assert read(text.encode()) == LINES
+def test_deep_nesting_is_refused(write, indent, capsys):
+    text = write(between(True), indent=indent).replace("true", "[" * 500_000 + "]" * 500_000)
+    assert read(text.encode()) == LINES[:1]
     (refusal,) = capsys.readouterr().err.splitlines()
-    assert refusal.endswith("refused: it is nested too deeply")
+    assert "refused: it is nested too deeply" in refusal
 
 
 @LAYOUTS
 def test_a_huge_object_is_refused_in_bounded_memory(write, indent, capsys, monkeypatch):
-    monkeypatch.setattr(json_documents, "HELD_BYTES", 300_000)
+    monkeypatch.setattr(json_documents, "HELD_CHARACTERS", 300_000)
     data = write(between(["x" * 3_000_000, *[{"b": "x" * 30_000}] * 100]), indent=indent).encode()
     tracemalloc.start()
     try:
-        assert read(data) == LINES
+        assert read(data) == LINES[:1]
         assert tracemalloc.get_traced_memory()[1] < 2_000_000
     finally:
         tracemalloc.stop()
@@ -155,32 +158,21 @@ def test_the_limit_is_for_each_item_without_its_indentation(capsys):
     assert "line 1, item 2: refused: it is over 8 MiB" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("limit_bytes", "cure"), [(90, "import_state"), (1000, "Upgrade")])
-def test_a_line_that_no_request_can_carry_ends_no_import(limit_bytes, cure, capsys):
+def test_a_line_that_no_request_can_carry_ends_no_import(capsys):
     async def send(lines):
-        if (size_bytes := sum(map(len, lines))) > limit_bytes:
-            raise TooLarge("too large", size_bytes=size_bytes, limit_bytes=limit_bytes)
-        try:
-            return [["changed", ""] for _ in map(json.loads, lines)]  # as 0.5.0 does
-        except ValueError as error:
-            raise RemoteError(type(error).__name__, str(error)) from None
+        if (size_bytes := sum(map(len, lines))) > 90:
+            raise TooLarge("too large", size_bytes=size_bytes, limit_bytes=90)
+        return [["changed", ""]] * len(lines)
 
     job = Import(dry_run=False)
     asyncio.run(job.run(io.BytesIO(joined(between([*range(100)] * 10)).encode()), send))
     assert job.summary() == "2 changed, 1 refused"
-    assert re.match(f"line 2: refused: .*{cure}", capsys.readouterr().err)
+    assert re.match("line 2: refused: .*import_state", capsys.readouterr().err)
 
 
 def test_each_bad_line_is_named_and_the_others_are_sent(capsys):
-    assert read(b'{"key": \n' + (2 * TEXT).encode() + b'{"a": 1, "a": 2}\n{"\xe9": 1}\n[7]') == LINES
-    causes = {
-        1: "invalid JSON",
-        4: "line 2 has",
-        5: "line 3 has",
-        6: "twice",
-        7: "UTF-8",
-        "8, item 1": "no JSON object",
-    }
+    assert read((2 * TEXT).encode() + b'{"a": 1, "a": 2}\n{"\xe9": 1}\n[7]') == LINES
+    causes = {3: "line 1 has", 4: "line 2 has", 5: "twice", 6: "UTF-8", "7, item 1": "expecting an object"}
     for (number, cause), line in zip(causes.items(), capsys.readouterr().err.splitlines(), strict=True):
         assert line.startswith(f"line {number}: refused")
         assert cause in line

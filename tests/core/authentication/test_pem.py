@@ -13,13 +13,12 @@ from quorate.core.authentication.tls import VARIABLES, resolve_tls
 
 FORMS = {
     "mark and CRLF": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
-    "UTF-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "CR": lambda text: text.replace("\n", "\r").encode(),
     "indented": lambda text: textwrap.indent(text, "    ").encode(),
     "empty lines": lambda text: text.replace("\n", " \n\n").encode(),
     "one line": lambda text: text.replace("\n", " ").encode(),
     "escaped": lambda text: ('"' + text.replace("\n", "\\n") + '"').encode(),
-    "comment": lambda text: ("# für alle\nBag Attributes\n" + text.strip()).encode("latin-1"),
+    "comment": lambda text: ("# für alle\nBag Attributes\n" + text.strip()).encode(),
 }
 
 
@@ -49,7 +48,7 @@ def test_a_ca_that_is_appended_in_another_form_is_trusted(form, files, tmp_path)
 @pytest.mark.parametrize("prefix", ["#", "  # ", "// "])
 def test_a_ca_that_is_commented_out_is_not_trusted(prefix, files, tmp_path):
     other = issue(tmp_path / "other", ["client"])[0][2].read_text()
-    files[2].write_text(textwrap.indent(other, prefix) + files[2].read_text(), encoding="utf-16")
+    files[2].write_text(textwrap.indent(other, prefix) + files[2].read_text())
     assert trusted(files) == 1
 
 
@@ -61,6 +60,8 @@ def test_a_ca_that_is_commented_out_is_not_trusted(prefix, files, tmp_path):
         (lambda text: text.replace("\nM", "\n>M").encode(), "not base64"),
         (lambda text: text.replace("CERTIFICATE", "PRIVATE KEY").encode(), "it has only PRIVATE KEY"),
         (lambda text: base64.b64encode(text.encode()), "base64 -d"),
+        (lambda text: text.encode("utf-16"), "another encoding"),
+        (lambda text: text.encode() + text.encode("utf-16-le"), "another encoding"),
         (ssl.PEM_cert_to_DER_cert, "DER"),
     ],
 )
