@@ -177,7 +177,7 @@ async def counts_of_many_clients() -> dict[str, dict[str, float]]:
             for node in nodes:
                 await stack.enter_async_context(node)
                 await node.ready()
-                node.kernel.overload.watch(inf)
+                node.lowlevel.kernel.overload.watch(inf)
             return {
                 "routed write with a model": await calls_of(write),
                 "transfer with a model": await calls_of(transfer),

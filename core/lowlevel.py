@@ -1,4 +1,4 @@
-"""The side of a node that faces the rest of the library: its kernel, its channels, and the callbacks of its links."""
+"""The side of a node that faces the rest of the library: its ports, its kernel, its channels, and the callbacks of its links."""
 
 import contextvars
 from collections.abc import Callable, Mapping
@@ -18,6 +18,7 @@ from .links.connection import Connection
 from .links.endpoint import Endpoint
 from .links.link import Handler, Peer
 from .processes.kernel import Kernel
+from .runtime.ports import Runtime
 from .runtime.safe_logger import SafeLogger
 from .servers.control import ProcessControl
 from .servers.server_cell import ServerCell
@@ -78,13 +79,15 @@ class Subscription:
 class LowLevel:
     """`node.lowlevel`: what the layers above and below need of a node, and applications do not. It is the node's `LinkListener`."""
 
-    def __init__(self, remote: RemoteProcesses, admin: AdminServer) -> None:
+    def __init__(self, name: str, runtime: Runtime, creation: int, remote: RemoteProcesses) -> None:
+        self.runtime = runtime
+        self.creation = creation  # higher at each start of a node with this name
+        self.admin = AdminServer(name)
         self.links: LinkLayer | None = None
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: remote.received}
         self.if_not_open = "use `async with node:`"  # the advice in the error of `not_open`
         self.deadlocks: Detector  # once the node is open
         self._remote = remote
-        self._admin = admin
         self._kernel: Kernel | None = None
         self._on_nodes: list[Callable[[NodeEvent], object]] = []
         self._on_link: list[Callable[[Peer], object]] = []
@@ -96,7 +99,9 @@ class LowLevel:
         return Templates()
 
     def attach(self, links: LinkLayer) -> None:
-        """For the node, before it opens."""
+        """Set the link layer, whose listener must be this object. The node starts and stops it."""
+        if self._kernel is not None:
+            raise RuntimeError(f"node {self.admin.name} is already open: attach its links before that")
         self.links = links
 
     def open(self, kernel: Kernel) -> None:
@@ -114,13 +119,13 @@ class LowLevel:
         return self._kernel
 
     def not_open(self) -> RuntimeError:
-        return RuntimeError(f"node {self._admin.name} is not open: {self.if_not_open}")
+        return RuntimeError(f"node {self.admin.name} is not open: {self.if_not_open}")
 
     def control(self, pid: Pid) -> ProcessControl:
         """Return the control of a `GenServer` of this node. Raises `NoProcess`."""
         cell = self.kernel.find(pid)
         if not isinstance(cell, ServerCell):
-            raise NoProcess(f"there is no GenServer {pid} on {self._admin.name}")
+            raise NoProcess(f"there is no GenServer {pid} on {self.admin.name}")
         control = cell.need_control()
         control.kept = True
         return control
@@ -187,7 +192,7 @@ class LowLevel:
         self._remote.not_reached(peer_name)
 
     def client(self, connection: Connection, endpoint: Endpoint) -> bool:
-        return self._admin.accept(connection, endpoint)
+        return self.admin.accept(connection, endpoint)
 
     def _announce(self, event: NodeEvent) -> None:
         self.kernel.announce(event)
@@ -195,4 +200,4 @@ class LowLevel:
             try:
                 callback(event)
             except Exception:
-                log.exception("%s: a callback for %s raised an exception", self._admin.name, event)
+                log.exception("%s: a callback for %s raised an exception", self.admin.name, event)

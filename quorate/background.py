@@ -55,7 +55,7 @@ class NodeThread:
         self.failure: Exception | None = None
         self.opened = Latch()  # also if that has failed
         self.closed = Latch()
-        self.started_at = node.runtime.clock.monotonic()
+        self.started_at = node.lowlevel.runtime.clock.monotonic()
         self._drain_s = drain_s
         self.rests = Latch()  # it is closed, or stays only for the lock of another thread
         self._stop = asyncio.Event()
@@ -366,7 +366,10 @@ class BackgroundNode(SyncClient):
         if self._waited or self._isolated or not self.owns or not is_script or has_crashed:
             return
         thread = self._here()
-        if thread.opened.is_set() and thread.node.runtime.clock.monotonic() - thread.started_at > BRIEF_S:
+        if (
+            thread.opened.is_set()
+            and thread.node.lowlevel.runtime.clock.monotonic() - thread.started_at > BRIEF_S
+        ):
             return
         kinds = [one for one in thread.node.exports.exported if not is_pool(one)]
         if names := [one.__name__ for one in kinds if description_of(one).only_one is not None]:

@@ -303,15 +303,15 @@ async def open_store(
     from quorate.consensus import MemberStore, MemoryStore, RaftStore, RaftStoreConfig
     from quorate.consensus.storage.session_file import SessionFile
 
-    runtime, engine, contacts = node.runtime, setup.engine, setup.contacts
+    runtime, engine, contacts = node.lowlevel.runtime, setup.engine, setup.contacts
     store: RaftStore | MemberStore
     assert engine != "sql", "see `sql_store`"
     if not isinstance(engine, str):
         etcd = ",".join(engine.members).encode() + engine.prefix
         record = SessionFile(data_dir, etcd) if data_dir is not None else None
-        return _etcd_store(Holder(node.name, node.creation, record), engine, runtime, timing)
+        return _etcd_store(Holder(node.name, node.lowlevel.creation, record), engine, runtime, timing)
     if engine == "memory":
-        return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
+        return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.lowlevel.creation)
     if data_dir is not None:
         store = await RaftStore.open(
             name=node.name,
@@ -324,7 +324,7 @@ async def open_store(
     elif setup.joins:
         store = member = MemberStore(
             name=node.name,
-            creation=node.creation,
+            creation=node.lowlevel.creation,
             clock=runtime.clock,
             entropy=runtime.entropy,
             transport=_Wire(node, links, (), keeps_log=False),
@@ -337,7 +337,7 @@ async def open_store(
         )
         node.on_nodes(lambda event: None if isinstance(event, NodeLost) else member.peer_up(event.node))
     else:
-        return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
+        return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.lowlevel.creation)
     store.flush_links = links.flush_control
     for channel in StoreChannel:
         node.lowlevel.on_channel(Channel(channel), partial(_receive, store, channel))
@@ -357,10 +357,10 @@ def sql_store(
 ) -> SqlStore:
     """The store in a database. It connects in the background, and calls `joined` before it opens a session."""
     return SqlStore(
-        holder=Holder(node.name, node.creation),
+        holder=Holder(node.name, node.lowlevel.creation),
         database=database,
-        clock=node.runtime.clock,
-        entropy=node.runtime.entropy,
+        clock=node.lowlevel.runtime.clock,
+        entropy=node.lowlevel.runtime.entropy,
         timing=timing,
         snapshot_after_bytes=snapshot_after_bytes,
         joined=joined,

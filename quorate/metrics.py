@@ -40,7 +40,7 @@ from .monitoring.checks import ANSWER_S, call_on_loop
 from .monitoring.job_census import JobCensus, JobCounts
 from .monitoring.peer_traffic import PeerTraffic, lasting_name
 from .monitoring.troubles import list_troubles
-from .node import Node
+from .node import Node, pools_managed_by
 from .operations.parked import count_at_risk
 from .operations.pools import STAGES, boots_fail, is_runner
 from .pools.status import PoolStatus
@@ -223,7 +223,7 @@ class NodeCollector(Collector):
         if self._census is None:
             with suppress(RuntimeError):  # the node is not open yet
                 self._census = JobCensus(
-                    node.store, node.singletons.lowlevel.survey.directory, node.runtime.clock
+                    node.store, node.singletons.lowlevel.survey.directory, node.lowlevel.runtime.clock
                 )
         if self._census is None:
             return [*_samples(node)]
@@ -261,7 +261,12 @@ def _samples(node: Node) -> Iterator[_Sample]:
         store, singletons = node.store, node.singletons
     except RuntimeError:  # the node is not open yet
         return
-    vitals, status, kernel, tally = node.vitals(), store.status(), node.kernel, singletons.lowlevel.tally
+    vitals, status, kernel, tally = (
+        node.vitals(),
+        store.status(),
+        node.lowlevel.kernel,
+        singletons.lowlevel.tally,
+    )
     names = NameSurvey(node.registry)
     values = {
         "draining": singletons.draining,
@@ -314,7 +319,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
             yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
     yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
     yield from _drop_samples(node)
-    for pool in node.managed_pools():
+    for pool in pools_managed_by(node):
         yield from _pool_samples(pool)
 
 
@@ -404,7 +409,7 @@ def _singleton_samples(node: Node, names: list[bytes]) -> list[_Sample]:
         if status.owner == node.name:
             samples.append(_Sample("singleton_fence", status.fence, labels))
             pid = node.singletons.pid_of(name)
-            if pid is not None and (cell := node.kernel.find(pid)) is not None:
+            if pid is not None and (cell := node.lowlevel.kernel.find(pid)) is not None:
                 samples.append(_Sample("singleton_mailbox_messages", cell.waiting(), labels))
     return samples
 

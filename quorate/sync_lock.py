@@ -120,13 +120,13 @@ class SyncLock:
                 "`with` would block the node's event loop, so nothing was locked: write `async with`"
             )
         lock = self._find(node)
-        block = SyncBlock(node.kernel, lock._key)
+        block = SyncBlock(node.lowlevel.kernel, lock._key)
         # A second block on the same event loop would keep the first one from ending.
         claim = SyncClaim(node, thread, lock, block if block.task is None else block.thread)
         block.gives_way = claim._gives_way
         try:
             acquiring = claim._acquire(lambda: None, partial(self._delays_exit, block.thread))
-            thread.run(unless_nested(node.kernel, lock._key, lock.name, acquiring, blocking=True))
+            thread.run(unless_nested(node.lowlevel.kernel, lock._key, lock.name, acquiring, blocking=True))
             block.begin()
             self._sync_blocks[block] = claim
         except BaseException:
@@ -172,7 +172,9 @@ class SyncLock:
                 loop.call_soon_threadsafe(claim._sentry.check)
 
         try:
-            await unless_nested(node.kernel, lock._key, lock.name, thread.await_(claim._acquire(on_lost)))
+            await unless_nested(
+                node.lowlevel.kernel, lock._key, lock.name, thread.await_(claim._acquire(on_lost))
+            )
             if claim._claim is None or not claim.valid():
                 raise ClaimLost(claim.name, claim.fence, claim._successor())
         except BaseException:
@@ -180,7 +182,7 @@ class SyncLock:
             raise
         # This loop looks at the lease itself, because the node's may be blocked.
         claim._sentry = Sentry(
-            node.kernel, claim._claim, lambda: LOOK_S if claim.valid() else 0, claim._leased
+            node.lowlevel.kernel, claim._claim, lambda: LOOK_S if claim.valid() else 0, claim._leased
         )
         self._blocks[claim._holder] = claim
         return claim

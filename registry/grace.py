@@ -65,7 +65,7 @@ def outlasting(*errors: type[StoreError]) -> Callable[[Method], Method]:
                 try:
                     return await method(self, *args, **kwargs)
                 except errors:
-                    if not has_waited(self._node.kernel, session, before):
+                    if not has_waited(self._node.lowlevel.kernel, session, before):
                         raise
 
         return cast("Method", repeated)

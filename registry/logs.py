@@ -12,7 +12,7 @@ def log_about(
     node: ProcessNode, name: object, fence: int | None = None, pid: object = None, *, kind: Hashable = None
 ) -> SubjectLogger:
     """Its records have these fields. The same warning about many names of one `kind` is summarised."""
-    return node.kernel.summaries.about(LOGGER, Subject(node.name, name, fence, pid), kind)
+    return node.lowlevel.kernel.summaries.about(LOGGER, Subject(node.name, name, fence, pid), kind)
 
 
 def failure_text(error: object) -> str:

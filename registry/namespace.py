@@ -31,8 +31,8 @@ class Namespace:
                 f'a namespace must have 1 to 64 letters, digits, "_", "." or "-", not {name!r:.100}'
             )
         self.name = name
-        self.registry = registry.in_namespace(name)
-        self.groups = self.registry.groups
+        self.registry = registry.lowlevel.in_namespace(name)
+        self.groups = registry.lowlevel.groups.in_namespace(name)
         self.named = self.registry.named
         self._singletons = singletons
 

@@ -15,6 +15,7 @@ from benchmarks.worker import LIMIT_S, Host, longest_turn_ms, rate
 from quorate.dashboard.overview import Overview
 from quorate.dashboard.peers import Peers
 from quorate.dashboard.query import Query
+from quorate.node import admin_client_of
 
 KNOWN = "known"
 SEARCHED = 100_000  # names
@@ -96,7 +97,7 @@ async def forget_turns(host: Host) -> None:
 
 async def search_ms(host: Host, count: int) -> float:
     node, name, began = host.node, f"room/{count - 1:06}", time.perf_counter()
-    peers = Peers(node.runtime.clock, node.admin_client, LIMIT_S)
+    peers = Peers(node.lowlevel.runtime.clock, partial(admin_client_of, node), LIMIT_S)
     async with aclosing(Overview(peers, [node.name])) as overview:
         data = (await overview.read(Query("names", filter=name)))["data"]
     assert [row["name"] for row in data["rows"]] == [name] and data["counts"]["process"] == count

@@ -75,7 +75,7 @@ class BridgeProbe:
         sim = self._sim
 
         async def call() -> None:  # each node has this service, and it changes nothing
-            await sim.node(caller).kernel.ask(
+            await sim.node(caller).lowlevel.kernel.ask(
                 node_itself(sim.full(callee)), CURSOR, (), {}, self._links.probe_s
             )
 

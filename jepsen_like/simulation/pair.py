@@ -46,7 +46,7 @@ class _Node(SimNode):
     backend: MemoryBackend
 
     async def _open_store(self, links: Links) -> MemoryStore:
-        store = self.backend.connect(self.name, self.creation, self.runtime.clock)
+        store = self.backend.connect(self.name, self.lowlevel.creation, self.lowlevel.runtime.clock)
         store.capabilities = Capabilities(lasting=True)
         store.usual_timing = Timing()  # or an interrupted loop would wait for a day
         return store

@@ -189,7 +189,7 @@ class Rehearsal:
     def _observe(self, name: str) -> None:
         node = self._sim.node(name)
         self._observers.append(_Observer(name, node, self._seen))
-        node.kernel.on_refusal = partial(self._refused, node.version)
+        node.lowlevel.kernel.on_refusal = partial(self._refused, node.version)
 
     def _refused(self, version: str, caller: object, method: str, error: NotCallable) -> None:
         """Note what no `_Observer` sees. The sender of a cast to a plain process is unknown, so any node may be it."""

@@ -28,7 +28,7 @@ class Bottleneck(Durable, name="bottleneck"):
     """Counts how often each call has had its effect."""
 
     async def enter(self, id_: int) -> None:
-        await sleep(self.node.runtime.clock, WORK_S)
+        await sleep(self.node.lowlevel.runtime.clock, WORK_S)
         self.state["times"][id_] = self.state["times"].get(id_, 0) + 1
 
     def read(self) -> dict[int, int]:
@@ -102,7 +102,7 @@ class Bursts:
                 if len(self._refused) >= enough:
                     break
                 calls.create_task(self._call(node, timeout_s, next(self._ids)))
-                await sleep(node.runtime.clock, WORK_S / TIMES)
+                await sleep(node.lowlevel.runtime.clock, WORK_S / TIMES)
 
     async def _call(self, node: Node, timeout_s: float, id_: int) -> None:
         try:

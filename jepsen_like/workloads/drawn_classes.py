@@ -56,7 +56,7 @@ class Drawn(Singleton[Any]):
         return self.set_reminder(getattr(self, "reminder"), after_s=after_s)  # noqa: B009 -- not of each class
 
     def _wait(self, seconds: float | None) -> Awaitable[None]:
-        return sleep(self.node.runtime.clock, seconds) if seconds else asyncio.sleep(0)
+        return sleep(self.node.lowlevel.runtime.clock, seconds) if seconds else asyncio.sleep(0)
 
 
 D = TypeVar("D", bound=Drawn)

@@ -107,7 +107,7 @@ class Diary(Singleton[list[str]]):
 
     async def linger(self, seconds: float) -> None:
         """Keep a message in progress."""
-        await sleep(self.node.runtime.clock, seconds)
+        await sleep(self.node.lowlevel.runtime.clock, seconds)
 
     @idempotent
     def read(self) -> list[str]:
@@ -180,7 +180,7 @@ class Episodes:
             LONG,
         )
         long += [self.unlinked] if sim.has_database else []
-        long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
+        long += [self.diskless] if sim.node(sim.names[-1]).lowlevel.runtime.disk is None else []
         long += [self.expired] if sim.has_database and stream.chance(EXPIRY_CHANCE) else []
         chosen += stream.sample(brief, BRIEF)
         chosen += [(episode, Diary) for episode in long]

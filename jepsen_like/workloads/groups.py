@@ -104,7 +104,7 @@ class _Seat:
     number: int = 0  # of its last item, message or metadata
 
     def living(self) -> list[Collector]:
-        return [one for one in self.collectors if not self.node.kernel.has_ended(one.pid)]
+        return [one for one in self.collectors if not self.node.lowlevel.kernel.has_ended(one.pid)]
 
 
 class GroupsWorkload(Workload):
@@ -167,7 +167,7 @@ class GroupsWorkload(Workload):
                 case "register":
                     return await self._register(context, seat, op.key, op.value)
                 case "add":
-                    return await self._add(seat, op.key, f"{node}#{seat.node.creation}/{number}")
+                    return await self._add(seat, op.key, f"{node}#{seat.node.lowlevel.creation}/{number}")
                 case "publish":
                     return "ok", seat.node.groups.publish(op.key, (op.key, str(seat.node.pid), number))
                 case "join":

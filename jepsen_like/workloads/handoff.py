@@ -211,7 +211,7 @@ class HandoffWorkload(SingletonsWorkload):
         super().enter(context, node)
         self._prepare(context)
         here = self._nodes[node] = context.node(node)
-        context.note("world", "disk", node, here.runtime.disk is not None)
+        context.note("world", "disk", node, here.lowlevel.runtime.disk is not None)
         TallyObserver().join(here)
         self.players.pop(here.name, None)
         context.on(node, self._start_player)

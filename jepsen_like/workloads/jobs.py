@@ -82,7 +82,7 @@ class JobLedger(Ledger):
         self._idle_since[job] = self._now()
 
     def _now(self) -> Moment:
-        clock = self.node.runtime.clock
+        clock = self.node.lowlevel.runtime.clock
         return Moment(clock.wall(), clock.monotonic())
 
     def _fired(self, job: str, at: datetime) -> None:

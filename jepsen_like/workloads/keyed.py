@@ -82,7 +82,7 @@ class KeyedWorkload(SingletonsWorkload):
     async def _enter(self, node: Node, op: PlannedOp) -> Outcome:
         if op.key in self.unkeyed:
             return await super()._enter(node, op)
-        ref, clock, id_ = await self.find(node, op.key, CALL_S), node.runtime.clock, op.value["id"]
+        ref, clock, id_ = await self.find(node, op.key, CALL_S), node.lowlevel.runtime.clock, op.value["id"]
         deadline = clock.monotonic() + CALL_S
         try:
             count = await ref.once(id_).within(CALL_S).call(self._kinds[op.key].enter, id_)

@@ -60,7 +60,7 @@ class _Place:
     @property
     def label(self) -> str:
         """The sender's name for messages that are not sent by a process."""
-        return f"{self.name}#{self.node.creation}:0"
+        return f"{self.name}#{self.node.lowlevel.creation}:0"
 
 
 class MessagesWorkload(Workload):
@@ -145,7 +145,7 @@ class MessagesWorkload(Workload):
         self._announce(context, place)
 
         async def begin(process: Process) -> None:
-            place.echo = (await here.start(Echo, here.runtime.clock)).pid
+            place.echo = (await here.start(Echo, here.lowlevel.runtime.clock)).pid
             self._announce(context, place)
 
         here.spawn(begin)
@@ -158,7 +158,7 @@ class MessagesWorkload(Workload):
 
     def _announce(self, context: RunContext, place: _Place) -> None:
         echo = place.echo.serial if place.echo else 0
-        context.tell(self._announced, place.name, place.node.creation, place.actor.serial, echo)
+        context.tell(self._announced, place.name, place.node.lowlevel.creation, place.actor.serial, echo)
 
     def _announced(self, context: RunContext, node: str, creation: int, actor: int, echo: int) -> None:
         self._serials[node] = creation, actor, echo

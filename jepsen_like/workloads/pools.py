@@ -352,7 +352,7 @@ class _Call:
     async def _cancel(self, call: Awaitable[object]) -> None:
         """Give up after a time, whether the call waits for a slot or works."""
         with suppress(TimeoutError):
-            async with timeout(self._node.runtime.clock, 4 * self._for_s):
+            async with timeout(self._node.lowlevel.runtime.clock, 4 * self._for_s):
                 await call
 
     async def _close_stream(self) -> None:
@@ -363,7 +363,7 @@ class _Call:
 
     async def _use_server(self) -> None:
         ticker = await self._pool.start_server(Ticker, self._id)
-        await sleep(self._node.runtime.clock, self._for_s)
+        await sleep(self._node.lowlevel.runtime.clock, self._for_s)
         with suppress(CallError):  # its outcome is not that of the start
             await ticker.call(Ticker.stop)
 
@@ -374,7 +374,7 @@ class _Call:
         async def caller(process: Process) -> None:
             try:
                 await start()
-                await sleep(self._node.runtime.clock, self._for_s)
+                await sleep(self._node.lowlevel.runtime.clock, self._for_s)
             except Exception as error:  # noqa: BLE001 -- the client judges it
                 if not done.done():
                     done.set_exception(error)

@@ -100,7 +100,7 @@ class Shaped(Drawn):
 
     def _report_write(self, moment: str) -> None:
         """Report a moment when the write that begins now has usually left the node."""
-        self.node.runtime.clock.call_later(SENT_S, lambda: reachable(moment))
+        self.node.lowlevel.runtime.clock.call_later(SENT_S, lambda: reachable(moment))
 
     # Programs
 
@@ -181,7 +181,7 @@ class Shaped(Drawn):
 
     async def _retire_within(self, seconds: float) -> None:
         with suppress(TimeoutError):
-            async with timeout(self.node.runtime.clock, seconds):
+            async with timeout(self.node.lowlevel.runtime.clock, seconds):
                 await self._retire()
 
     async def _expire(self, seconds: float) -> None:

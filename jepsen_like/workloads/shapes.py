@@ -189,7 +189,7 @@ class ShapesWorkload(Workload):
         if self._has_key(op):
             change = await ref.once(id_).within(within_s).call(method, None)
         elif op.value["how"] == "cancel":
-            async with timeout(node.runtime.clock, within_s):
+            async with timeout(node.lowlevel.runtime.clock, within_s):
                 change = await ref.call(method, reported)
         else:
             change = await ref.within(within_s).call(method, reported)

@@ -82,7 +82,7 @@ class Tally(Drawn):
         self._releases: list[Callable[[], object]] = []  # of its ties
         self._tasks: set[asyncio.Task[None]] = set()
         self._session = 0  # of its node, when it started
-        self._called_s = self.node.runtime.clock.monotonic()
+        self._called_s = self.node.lowlevel.runtime.clock.monotonic()
 
     def read(self) -> list[int]:
         return list(self._ids)
@@ -173,7 +173,7 @@ class Tally(Drawn):
     # Programs
 
     def _called(self, number: int, addition: Addition) -> int:
-        self._called_s = self.node.runtime.clock.monotonic()
+        self._called_s = self.node.lowlevel.runtime.clock.monotonic()
         if "peer" in addition:
             self._peers[addition["id"]] = addition["peer"]
         return addition["id"]
@@ -219,7 +219,7 @@ class Tally(Drawn):
         await self.around.call(self.node, self._peers.pop(change), ADDS, {"id": -change}, PEER_S)
 
     async def _time_out(self, seconds: float) -> None:
-        async with timeout(self.node.runtime.clock, seconds):
+        async with timeout(self.node.lowlevel.runtime.clock, seconds):
             await asyncio.Event().wait()
 
     async def _save(self, change: int) -> None:
@@ -287,7 +287,7 @@ class Tally(Drawn):
         if node.singletons.draining:
             return "drain"
         waited_s = QUEUED_S + (SLOW_S if self.shape.starts_slowly else 0.0)
-        quiet_s = node.runtime.clock.monotonic() - self._called_s + waited_s
+        quiet_s = node.lowlevel.runtime.clock.monotonic() - self._called_s + waited_s
         if idle_after_s is not None and quiet_s >= idle_after_s:
             return "idleness"
         return None

@@ -38,7 +38,7 @@ class _Methods:
 
     async def jam(self: Any) -> None:
         """Let the next calls queue up."""
-        await sleep(self.node.runtime.clock, JAM_S)
+        await sleep(self.node.lowlevel.runtime.clock, JAM_S)
 
     def last(self) -> list[int]:
         places = self._places()

@@ -221,7 +221,7 @@ class _Serving:
         self._events = Events(options.name or node.name, RealClock(), as_json=options.json)
         self._drain_s = options.drain_s
         self._drained: asyncio.Future[DrainReport] = asyncio.get_running_loop().create_future()
-        node.admin.add("drain", self._asked_to_drain, replace=True)
+        node.lowlevel.admin.add("drain", self._asked_to_drain, replace=True)
 
     async def run(self) -> int:
         opening = asyncio.ensure_future(self._node.open())
@@ -258,7 +258,7 @@ class _Serving:
             about = f"voters: {', '.join(store.voters)}"
         else:
             about = "looking for its cluster"
-        events.tell("started", f"{node.name} is up; {about}", creation=node.creation)
+        events.tell("started", f"{node.name} is up; {about}", creation=node.lowlevel.creation)
         subscriptions = [
             node.on_nodes(self._node_event),
             node.store.session.subscribe(self._session_event),

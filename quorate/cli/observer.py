@@ -44,15 +44,15 @@ class Observer(Node):
             tune_gc=False,
         )
         self._database = database
-        self.admin.add("status", self._status_of_cluster, replace=True)
-        self.admin.add("process", self._node_of_process, replace=True)
+        self.lowlevel.admin.add("status", self._status_of_cluster, replace=True)
+        self.lowlevel.admin.add("process", self._node_of_process, replace=True)
 
     async def catch_up(self) -> None:
         """Wait until this node knows the present state. Raises `NoQuorum`.
 
         If all nodes were killed, none has ended their sessions, and the store still lists them as owners. This node ends them.
         """
-        clock, directory = self.runtime.clock, self.singletons.lowlevel.survey.directory
+        clock, directory = self.lowlevel.runtime.clock, self.singletons.lowlevel.survey.directory
         try:
             async with timeout(clock, READY_S):
                 await self._until_ready()
@@ -81,14 +81,14 @@ class Observer(Node):
             after = self.store.status().applied_index
             if not nodes or renewals.seen(nodes, await self._database.read(after, sessions)):
                 return
-            await sleep(self.runtime.clock, LOOK_S)
+            await sleep(self.lowlevel.runtime.clock, LOOK_S)
 
     async def _status_of_cluster(self, _: Any) -> object:
         own, members = self.status(limit=SHOWN_SINGLETONS), [one.node for one in self.members()]
         store, directory = self.store.status(), self.singletons.lowlevel.survey.directory
         stored = {want.kind for name, want in directory.wants.items() if is_partition(name)}
         stored |= directory.released_kinds
-        names = await first_registered(self.store, self.kernel.codec, SHOWN_NAMES + 1)
+        names = await first_registered(self.store, self.lowlevel.kernel.codec, SHOWN_NAMES + 1)
         return {
             "store": {
                 "engine": store.engine,
@@ -102,7 +102,7 @@ class Observer(Node):
             "more_singletons": own["more_singletons"],
             "names": [inspection.listed(one) for one in names[:SHOWN_NAMES]],
             "more_names": len(names) > SHOWN_NAMES,
-            "troubles": await self.admin.run("troubles", True),
+            "troubles": await self.lowlevel.admin.run("troubles", True),
             "not_exported": sorted(kind for kind in stored if members and not directory.is_exported(kind)),
         }
 
@@ -122,7 +122,7 @@ async def observing(access: Access) -> AsyncIterator[Observer]:
     assert database is not None
     try:
         observer = Observer(database)
-        await identity_of(database, observer.runtime.clock)
+        await identity_of(database, observer.lowlevel.runtime.clock)
         with _without_logs():
             async with observer:
                 await observer.catch_up()

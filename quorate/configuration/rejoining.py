@@ -115,7 +115,7 @@ async def _rejoin(
     if not await _majority_answers(node, links, data_dir, _wait_s(timing), timing.heartbeat_s):
         return None
     await decide_to_set_aside(data_dir, data_dir.cluster_id, why, also)
-    joined = await set_aside_if_decided(data_dir, node.runtime.entropy.token)
+    joined = await set_aside_if_decided(data_dir, node.lowlevel.runtime.entropy.token)
     for peer in list(links.connected()):  # no store has seen these links come up, or got what arrived on them
         links.evict(peer, f"{node.name} has set its log aside, and connects again")
     return joined
@@ -132,7 +132,7 @@ async def _majority_answers(
         if isinstance(answer, KnownVoters) and answer.cluster_id == data_dir.cluster_id:
             answers[peer.name] = answer
 
-    channel, clock, outside = Channel(StoreChannel.STORE), node.runtime.clock, bytes(ID_BYTES)
+    channel, clock, outside = Channel(StoreChannel.STORE), node.lowlevel.runtime.clock, bytes(ID_BYTES)
     question = outside + encode(
         AskVoters(0, data_dir.dir_id, outside)
     )  # no leader admits a node of another cluster

@@ -15,12 +15,12 @@ DAY_S = 24 * 3600
 
 @every(10, name="prices/fetch")
 async def fetch_prices(own: Singleton[None]) -> None:
-    await sleep(own.node.runtime.clock, 0.3)
+    await sleep(own.node.lowlevel.runtime.clock, 0.3)
 
 
 @cron("0 3 * * *", name="reports/nightly")
 async def report(own: Singleton[None]) -> None:
-    await sleep(own.node.runtime.clock, 2)
+    await sleep(own.node.lowlevel.runtime.clock, 2)
 
 
 @cron("0 6 1 1 *", name="invoices/send")

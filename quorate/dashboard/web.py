@@ -26,7 +26,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from quorate.core import ConfigError, QuorateError, RealEntropy, RemoteError
-from quorate.node import Node
+from quorate.node import Node, admin_client_of
 from quorate.operations.local_client import client_for
 
 from .access import Hosts, Tokens
@@ -173,9 +173,9 @@ def mounted(
         own = node or scope.get("state", {}).get("node")
         if own is None:
             raise ConfigError("the page has no node: pass one to `dashboard`, or use `quorate.asgi.lifespan`")
-        names = Names(own.runtime.entropy.token(16) if hide_names else None)
-        create = partial(client_for, own=own, dial=own.admin_client)
-        return Overview(Peers(own.runtime.clock, create), [own.name], names, states=show_states)
+        names = Names(own.lowlevel.runtime.entropy.token(16) if hide_names else None)
+        create = partial(client_for, own=own, dial=partial(admin_client_of, own))
+        return Overview(Peers(own.lowlevel.runtime.clock, create), [own.name], names, states=show_states)
 
     return Page(overview, user=user, **options)
 

@@ -90,7 +90,7 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
             asyncio.get_running_loop().call_soon_threadsafe
         )  # a scheduler may be used from any thread
         self._open = True
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self.add_listener(self._job_changed, EVENT_JOB_ADDED | EVENT_JOB_MODIFIED | EVENT_JOB_REMOVED)
         self.add_listener(self._all_removed, EVENT_ALL_JOBS_REMOVED)
         self.add_listener(self._run_ended, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR | EVENT_JOB_MISSED)

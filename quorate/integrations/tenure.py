@@ -95,7 +95,7 @@ class Tenure:
             while True:
                 self._report_the_future()
                 with suppress(TimeoutError):
-                    async with timeout(self._node.runtime.clock, LOOK_S):
+                    async with timeout(self._node.lowlevel.runtime.clock, LOOK_S):
                         return await self.claim.lost()
         finally:
             watch.cancel()
@@ -210,7 +210,7 @@ class Tenure:
         await self._update(job, change)
 
     def _now(self) -> float:
-        return self._node.runtime.clock.wall()
+        return self._node.lowlevel.runtime.clock.wall()
 
     def _begun(self, record: JobRecord, at: float, ends: bool) -> JobRecord:
         """Of runs that overlap, the record has the first."""
@@ -238,7 +238,7 @@ class Tenure:
                 try:
                     result = await self._node.store.txn(guards, puts, [Get(key)])
                 except _TRANSIENT:
-                    await sleep(self._node.runtime.clock, RETRY_S)
+                    await sleep(self._node.lowlevel.runtime.clock, RETRY_S)
                     continue
                 self._learn(job, result.results[0], instead_of=revision)
                 if result.succeeded:
@@ -315,7 +315,7 @@ async def compete(node: Node, name: str, take_over: Callable[[Tenure], Awaitable
                 claim = await node.registry.register(name, standby, wait=True, on_lost=lambda lost: None)
                 await Tenure(node, claim).serve(take_over)
                 log.warning("this process has lost %r, and starts no jobs until it owns it again", name)
-            await sleep(node.runtime.clock, RETRY_S)
+            await sleep(node.lowlevel.runtime.clock, RETRY_S)
     except Exception, asyncio.CancelledError:  # not `GeneratorExit`: then the event loop is gone
         node.exit(standby.pid, "shutdown")
         raise

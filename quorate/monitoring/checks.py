@@ -25,7 +25,7 @@ def health(node: Node, *, timeout_s: float = ANSWER_S) -> Health:
     seconds, the node is not live.
     """
     try:
-        loop = node.kernel.loop
+        loop = node.lowlevel.kernel.loop
     except RuntimeError:
         return Health(live=True, ready=False, why="the node is not open")
     if asyncio._get_running_loop() is loop:
@@ -68,7 +68,7 @@ def notify_systemd(node: Node) -> Iterator[None]:
 
     def report() -> None:
         nonlocal timer
-        timer = node.runtime.clock.call_later(manager.watchdog_s / 3 or STATUS_S, report)
+        timer = node.lowlevel.runtime.clock.call_later(manager.watchdog_s / 3 or STATUS_S, report)
         found = node.health()
         # One line, because systemd would read another one as an assignment.
         status = "STATUS=" + (" ".join(found.why.split()) or "names and singletons are available")

@@ -27,17 +27,17 @@ class EntityOperations:
     """Adds the operations to a node. Their arguments and results are plain values."""
 
     def __init__(self, node: ProcessNode, singletons: Callable[[], Singletons]) -> None:
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self._singletons = singletons
         self._known: list[str] = []  # the classes, as they were last read
         self._counts: list[dict[str, Any]] | None = None
         self._counted_at = self._due = -inf
-        node.admin.add("entity_classes", self._classes)
-        node.admin.add("entity_keys", self._keys)
-        node.admin.add("entity", self._show)
-        node.admin.add("delete_entity", self._delete)
-        node.admin.add("export_entity", self._export)
-        node.admin.add("import_entities", self._import)
+        node.lowlevel.admin.add("entity_classes", self._classes)
+        node.lowlevel.admin.add("entity_keys", self._keys)
+        node.lowlevel.admin.add("entity", self._show)
+        node.lowlevel.admin.add("delete_entity", self._delete)
+        node.lowlevel.admin.add("export_entity", self._export)
+        node.lowlevel.admin.add("import_entities", self._import)
 
     def last_counts(self) -> list[dict[str, Any]] | None:
         """The classes as they were last counted, or None before that. If the counts are old, this begins to count again."""

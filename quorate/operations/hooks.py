@@ -14,7 +14,7 @@ LOST = "lost"
 
 def node_counts(site: Site, registry: Registry) -> dict[str, Any]:
     """The answer of `SERVICE`. `take_over` counts only the starts with a state."""
-    return {"classes": _hook_counts(site), "lost_claims": registry.lost_count()}
+    return {"classes": _hook_counts(site), "lost_claims": registry.lowlevel.lost_count()}
 
 
 def _hook_counts(site: Site) -> dict[str, dict[str, int]]:

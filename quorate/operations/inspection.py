@@ -65,7 +65,7 @@ def find(node: ProcessNode, text: str) -> Pid:
         )
     if match["node"] not in (None, node.name):
         raise NoProcess(f"{text} is a process of {match['node']}: use --node to ask that node")
-    return Pid(node.name, int(match["creation"] or node.creation), int(match["serial"]))
+    return Pid(node.name, int(match["creation"] or node.lowlevel.creation), int(match["serial"]))
 
 
 def node_in(text: str) -> str | None:

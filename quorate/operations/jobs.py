@@ -30,8 +30,8 @@ def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
 
         return [plain_job(one) for one in await actions[action](await name_meant(singleton, own.has), job)]
 
-    node.admin.add("jobs", page)
-    node.admin.add("change_job", change)
+    node.lowlevel.admin.add("jobs", page)
+    node.lowlevel.admin.add("change_job", change)
 
 
 def plain_job(status: "JobStatus") -> dict[str, object]:

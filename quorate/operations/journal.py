@@ -69,7 +69,7 @@ class Journal:
         ] = {}  # nodes that have not come back: when, how many moved, and how many of these are partitions
         self.lost_links: dict[str, tuple[float, str]] = {}  # when and why the last link to each node ended
         self.version = 0  # rises with each event
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self._store = store
         self._survey = survey
         self._leader: tuple[str | None, int] = None, 0  # the last one that was known, and its term

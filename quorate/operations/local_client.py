@@ -28,8 +28,8 @@ class LocalClient:
 
     async def request(self, op: str, args: object = None, *, timeout_s: float = 5.0) -> object:
         try:
-            async with timeout(self._node.runtime.clock, timeout_s):
-                result = await self._node.admin.run(op, args)
+            async with timeout(self._node.lowlevel.runtime.clock, timeout_s):
+                result = await self._node.lowlevel.admin.run(op, args)
         except QuorateError as error:
             raise RemoteError(type(error).__name__, str(error)).with_outcome("unknown") from error
         except TimeoutError as error:

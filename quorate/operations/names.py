@@ -121,7 +121,7 @@ class NameOperations:
             **found,
             "hostname": origin.hostname or None,
             "process_id": origin.process_id or None,
-            "age_s": round(max(0.0, self._node.runtime.clock.wall() - origin.since), 1),
+            "age_s": round(max(0.0, self._node.lowlevel.runtime.clock.wall() - origin.since), 1),
         }
 
     def _place_of(self, node: str) -> dict[str, Any]:

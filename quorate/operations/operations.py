@@ -55,35 +55,35 @@ class Operations:
         self._node = node
         self._parts = parts
         self._why_not_ready = why_not_ready
-        self._backups = Backups(node.runtime.clock, self._take_backup)
-        self._state_backups = StateBackups(node.runtime.clock, on_voters)
+        self._backups = Backups(node.lowlevel.runtime.clock, self._take_backup)
+        self._state_backups = StateBackups(node.lowlevel.runtime.clock, on_voters)
         self._reports: Reports | None = None
         self._outbox: OutboxOperations | None = None
         self._stories: StoryOperations | None = None
         self._jobs: JobCensus | None = None
         self.entities = EntityOperations(node, lambda: parts.singletons)
-        node.admin.add("backup", self._backups.part)
-        node.admin.add("backup_states", self._state_backups.page)
-        node.admin.add("status", self._status)
-        node.admin.add("troubles", self._troubles)
-        node.admin.add("names", self._names)
-        node.admin.add("whereis", self._whereis)
-        node.admin.add("release", self._release)
-        node.admin.add("singletons", self._singletons)
-        node.admin.add("ensure", self._ensure)
-        node.admin.add("move", self._move)
-        node.admin.add("change_singleton", self._change_singleton)
-        node.admin.add("hidden_states", self._hidden_states)
-        node.admin.add("accept_states", self._accept_states)
-        node.admin.add("move_states", self._move_states)
-        node.admin.add("cordon", self._cordon)
-        node.admin.add("drain", self._drain)
-        node.admin.add("died", self._died)
-        node.admin.add("health", self._health)
-        node.admin.add("members", self._members)
-        node.admin.add("change_voters", self._change_voters)
-        node.admin.add("processes", self._processes)
-        node.admin.add("process", self._process)
+        node.lowlevel.admin.add("backup", self._backups.part)
+        node.lowlevel.admin.add("backup_states", self._state_backups.page)
+        node.lowlevel.admin.add("status", self._status)
+        node.lowlevel.admin.add("troubles", self._troubles)
+        node.lowlevel.admin.add("names", self._names)
+        node.lowlevel.admin.add("whereis", self._whereis)
+        node.lowlevel.admin.add("release", self._release)
+        node.lowlevel.admin.add("singletons", self._singletons)
+        node.lowlevel.admin.add("ensure", self._ensure)
+        node.lowlevel.admin.add("move", self._move)
+        node.lowlevel.admin.add("change_singleton", self._change_singleton)
+        node.lowlevel.admin.add("hidden_states", self._hidden_states)
+        node.lowlevel.admin.add("accept_states", self._accept_states)
+        node.lowlevel.admin.add("move_states", self._move_states)
+        node.lowlevel.admin.add("cordon", self._cordon)
+        node.lowlevel.admin.add("drain", self._drain)
+        node.lowlevel.admin.add("died", self._died)
+        node.lowlevel.admin.add("health", self._health)
+        node.lowlevel.admin.add("members", self._members)
+        node.lowlevel.admin.add("change_voters", self._change_voters)
+        node.lowlevel.admin.add("processes", self._processes)
+        node.lowlevel.admin.add("process", self._process)
 
     def open(self, links: Links, waits: Waits) -> None:
         """The node has all its parts now."""
@@ -91,7 +91,9 @@ class Operations:
         self._outbox = OutboxOperations(self._node, self._parts.singletons, self.entities.identity)
         self._stories = StoryOperations(self._node, self._parts.singletons, self.entities.identity)
         self._jobs = JobCensus(
-            self._parts.store, self._parts.singletons.lowlevel.survey.directory, self._node.runtime.clock
+            self._parts.store,
+            self._parts.singletons.lowlevel.survey.directory,
+            self._node.lowlevel.runtime.clock,
         )
 
     def close(self) -> None:
@@ -205,7 +207,9 @@ class Operations:
         from . import inspection
 
         prefix, after = args
-        page, after = await names_page(self._parts.store, self._node.kernel.codec, str(prefix), after)
+        page, after = await names_page(
+            self._parts.store, self._node.lowlevel.kernel.codec, str(prefix), after
+        )
         return {"names": [inspection.listed(one) for one in page], "after": after}
 
     async def _is_singleton(self, name: object) -> bool:

@@ -44,15 +44,15 @@ class OutboxOperations:
             singletons.lowlevel.catalog.site.directory,
         )
         self._identity = identity
-        node.kernel.services[SERVICE] = self._serve
-        node.kernel.services[ARGUMENTS] = self._serve_arguments
-        node.admin.add("failing_messages", self._failing)
-        node.admin.add("outbox", self._unsent)
-        node.admin.add("change_outbox", self._change)
+        node.lowlevel.kernel.services[SERVICE] = self._serve
+        node.lowlevel.kernel.services[ARGUMENTS] = self._serve_arguments
+        node.lowlevel.admin.add("failing_messages", self._failing)
+        node.lowlevel.admin.add("outbox", self._unsent)
+        node.lowlevel.admin.add("change_outbox", self._change)
 
     def close(self) -> None:
-        self._node.kernel.services.pop(SERVICE, None)
-        self._node.kernel.services.pop(ARGUMENTS, None)
+        self._node.lowlevel.kernel.services.pop(SERVICE, None)
+        self._node.lowlevel.kernel.services.pop(ARGUMENTS, None)
 
     async def _failing(self, args: Any) -> object:
         """The messages that fail or were refused, of all objects or of one entity. This starts nothing."""
@@ -81,7 +81,7 @@ class OutboxOperations:
             if node == self._node.name:
                 return failing_here(self._node, self._post, address, values)
             try:
-                return await self._node.kernel.call(
+                return await self._node.lowlevel.kernel.call(
                     node_itself(node), SERVICE, (address, values), {}, ATTEMPT_S
                 )
             except QuorateError as error:
@@ -110,7 +110,7 @@ class OutboxOperations:
         owner = self._directory.owners.get(address[0])
         if encoded and owner is not None and owner.node != self._node.name:
             with suppress(QuorateError):
-                return await self._node.kernel.call(
+                return await self._node.lowlevel.kernel.call(
                     node_itself(owner.node), ARGUMENTS, encoded, {}, ATTEMPT_S
                 )
         return [_shown(self._node, one) for one in encoded]

@@ -24,7 +24,7 @@ class Processes:
 
     def __init__(self, node: ProcessNode) -> None:
         self._node = node
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self._earlier: dict[Pid | None, float] = {}  # the seconds of the window before this one
         self._began = self._window_began = 0.0
         self._timer: Timer | None = None
@@ -39,7 +39,7 @@ class Processes:
         }
         if order not in measures:
             raise ConfigError(f"processes cannot be ordered by {order!r:.100}; use {', '.join(measures)}")
-        measure, cells = measures[order], list(self._node.kernel.cells.values())
+        measure, cells = measures[order], list(self._node.lowlevel.kernel.cells.values())
         top: list[tuple[float, int]] = []
         pause_at = self._clock.monotonic() + SLICE_S
         for start in range(0, len(cells), _AT_ONCE):
@@ -57,7 +57,7 @@ class Processes:
 
     def top(self, serials: list[int]) -> dict[str, Any]:
         """Describe these processes, as far as they still exist."""
-        cells, (seconds_of, elapsed_s) = self._node.kernel.cells, self._seconds()
+        cells, (seconds_of, elapsed_s) = self._node.lowlevel.kernel.cells, self._seconds()
         rows = [
             _summary(cell)
             | {
@@ -76,7 +76,7 @@ class Processes:
 
         Its state and its current message are included only if its class defines `format_status`, because they may be secret.
         """
-        kernel = self._node.kernel
+        kernel = self._node.lowlevel.kernel
         cell = kernel.cells.get(serial)
         if cell is None:
             return None
@@ -111,11 +111,11 @@ class Processes:
             self._timer.cancel()
             self._timer = None
             self._earlier = {}
-            self._node.kernel.scheduler.stop_profile()
+            self._node.lowlevel.kernel.scheduler.stop_profile()
 
     def _seconds(self) -> tuple[Callable[[Pid], float], float]:
         """Return a function for the time of a process on the loop, and for how long that was measured."""
-        now, profile = self._clock.monotonic(), self._node.kernel.scheduler.start_profile()
+        now, profile = self._clock.monotonic(), self._node.lowlevel.kernel.scheduler.start_profile()
         if self._timer is None:
             self._began = self._window_began = now
         else:
@@ -128,7 +128,7 @@ class Processes:
         return lambda pid: earlier.get(pid, 0) + current.get(pid, 0), now - self._began
 
     def _relative(self, pid: Pid) -> dict[str, Any]:
-        cell = self._node.kernel.find(pid)
+        cell = self._node.lowlevel.kernel.find(pid)
         return (
             _summary(cell) if cell is not None else {"id": None, "pid": str(pid), "name": None, "class": None}
         )

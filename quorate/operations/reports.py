@@ -84,7 +84,7 @@ class Reports:
         self._vitals: dict[str, Any] = {}
         self._vitals_at = float("-inf")
         self._processes = processes = Processes(node)
-        self._jobs = Jobs(parts.store, parts.singletons, node.runtime.clock)
+        self._jobs = Jobs(parts.store, parts.singletons, node.lowlevel.runtime.clock)
         self._entities = entities = EntitySearch(node)
         operations: dict[str, Callable[..., Any]] = {
             "pulse": self._pulse,
@@ -104,21 +104,21 @@ class Reports:
             "entity_counts": entities.counts,
             "entity_keys": entities.keys,
             "entity": entities.one,
-            "outbox": lambda *args: node.admin.run("failing_messages", args),
-            "troubles": lambda values: node.admin.run("troubles", values),
-            "story": lambda *args: node.admin.run("story", args),
+            "outbox": lambda *args: node.lowlevel.admin.run("failing_messages", args),
+            "troubles": lambda values: node.lowlevel.admin.run("troubles", values),
+            "story": lambda *args: node.lowlevel.admin.run("story", args),
             "state_events": partial(state_events, survey.keeper),
             "parked": partial(parked_states, survey.keeper),
             "act": self._act,
         }
         for name, operation in operations.items():
-            node.admin.add(f"page.{name}", _with_arguments(operation))
-        node.kernel.services[hooks.SERVICE] = lambda request: request.reply(
+            node.lowlevel.admin.add(f"page.{name}", _with_arguments(operation))
+        node.lowlevel.kernel.services[hooks.SERVICE] = lambda request: request.reply(
             hooks.node_counts(survey.keeper.site, parts.registry)
         )
 
     def close(self) -> None:
-        self._node.kernel.services.pop(hooks.SERVICE, None)
+        self._node.lowlevel.kernel.services.pop(hooks.SERVICE, None)
         self._journal.close()
         self._processes.close()
 
@@ -126,13 +126,17 @@ class Reports:
         """What only this node knows about itself."""
         from quorate.registry.names.survey import NameSurvey
 
-        store, now, links = self._parts.store, self._node.runtime.clock.monotonic(), self._links.stats()
+        store, now, links = (
+            self._parts.store,
+            self._node.lowlevel.runtime.clock.monotonic(),
+            self._links.stats(),
+        )
         status, left_s = store.status(), max(0.0, store.session.valid_for_s())
         if with_vitals and now >= self._vitals_at + VITALS_S:
             self._vitals_at, self._vitals = now, asdict(self._parts.vitals())
         return {
             "node": self._node.name,
-            "version": [self._node.creation, self._survey.directory.version, self._journal.version],
+            "version": [self._node.lowlevel.creation, self._survey.directory.version, self._journal.version],
             "clock": now,
             "why": self._parts.health().why,
             "engine": status.engine,
@@ -165,7 +169,7 @@ class Reports:
             peer: "silent" if link.missed_heartbeats >= MISSED_LIMIT else "yes"
             for peer, link in links.items()
         }
-        now = self._node.runtime.clock.monotonic()
+        now = self._node.lowlevel.runtime.clock.monotonic()
         for peer, (at, why) in self._journal.lost_links.items():
             silent = why.startswith(SILENCE)
             if peer not in found and (self._links.dials(peer) or (silent and now - at < RECENT_S)):
@@ -216,7 +220,7 @@ class Reports:
         rows = [
             self._survey.running(name) for name in names[: ROWS_LIMIT + 1]
         ]  # a page, and the row that is open
-        return {"clock": self._node.runtime.clock.monotonic(), "rows": rows}
+        return {"clock": self._node.lowlevel.runtime.clock.monotonic(), "rows": rows}
 
     async def _act(self, action: str, target: Any, to: str | None, who: str, why: str) -> object:
         """Log an action of an operator, and carry it out.
@@ -245,13 +249,13 @@ class Reports:
                 kind, key = cast("list[Any]", target)
                 return await self._entities.delete(str(kind), str(key))
             case "retry-message" | "drop-message":
-                return await node.admin.run(
+                return await node.lowlevel.admin.run(
                     "change_outbox", [action.removesuffix("-message"), *cast("list[Any]", target)]
                 )
             case "cordon" | "uncordon":
                 singletons.cordoned = action == "cordon"
             case "drain":
-                return await node.admin.run("drain", DRAIN_S)
+                return await node.lowlevel.admin.run("drain", DRAIN_S)
             case "step-down" if isinstance(self._parts.store, SqlStore):
                 raise ConfigError("with the store in a database, the oldest node leads, so nothing was done")
             case "step-down":
@@ -261,7 +265,7 @@ class Reports:
                 from .inspection import find
 
                 pid = find(node, str(target))
-                if isinstance(cell := node.kernel.find(pid), Proxy):
+                if isinstance(cell := node.lowlevel.kernel.find(pid), Proxy):
                     raise ConfigError(f"{target} only forwards messages for the node, so it was not killed")
                 if cell is None:
                     raise NoProcess(f"there is no process {target} on {node.name}, so nothing was killed")

@@ -80,8 +80,8 @@ class EntitySearch:
     """Uses the operations of `quorate entities`, so keys are text."""
 
     def __init__(self, node: ProcessNode) -> None:
-        self._clock = node.runtime.clock
-        self._admin = node.admin
+        self._clock = node.lowlevel.runtime.clock
+        self._admin = node.lowlevel.admin
         self._asked_at = self._counted_at = float("-inf")
         self._counts: Any = None
 

@@ -30,12 +30,12 @@ class StoryOperations:
         self._singletons = singletons
         self._directory = singletons.lowlevel.survey.directory
         self._identity = identity
-        node.kernel.services[SERVICE] = self._serve
-        node.admin.add("find_object", self._find)
-        node.admin.add("story", self._story)
+        node.lowlevel.kernel.services[SERVICE] = self._serve
+        node.lowlevel.admin.add("find_object", self._find)
+        node.lowlevel.admin.add("story", self._story)
 
     def close(self) -> None:
-        self._node.kernel.services.pop(SERVICE, None)
+        self._node.lowlevel.kernel.services.pop(SERVICE, None)
 
     async def _find(self, args: Any) -> object:
         from .objects import address_of, target_meant
@@ -58,7 +58,7 @@ class StoryOperations:
                 if node == self._node.name:
                     answers[node] = self._read(*question)
                 else:
-                    answers[node] = await self._node.kernel.call(
+                    answers[node] = await self._node.lowlevel.kernel.call(
                         node_itself(node), SERVICE, question, {}, ANSWER_S
                     )
             except QuorateError as error:

@@ -69,7 +69,7 @@ class PoolRef:
     """
 
     def __init__(self, node: ProcessNode, slots: Slots, status: Callable[[], Awaitable[PoolStatus]]) -> None:
-        self._node, self._kernel, self._slots, self._status = node, node.kernel, slots, status
+        self._node, self._kernel, self._slots, self._status = node, node.lowlevel.kernel, slots, status
 
     @overload
     async def run(

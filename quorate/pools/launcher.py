@@ -89,7 +89,7 @@ def serve_backends(
     """Let managers use the back ends of the pools that a node exports. `contacts()` are for `Orders.cluster`."""
 
     async def act(name: str, request: list[str]) -> object:
-        pool, replace = exported_pool(node, name), node.runtime.replace_backend
+        pool, replace = exported_pool(node, name), node.lowlevel.runtime.replace_backend
         backend = pool.backend if replace is None else replace(pool.backend)
         match request:
             case ["start", id, group, version]:
@@ -111,7 +111,7 @@ def serve_backends(
     async def answer(request: Request) -> None:
         try:
             name, timeout_s, *rest = request.args
-            async with timeout(node.runtime.clock, timeout_s):
+            async with timeout(node.lowlevel.runtime.clock, timeout_s):
                 request.reply([True, await act(name, rest)])
         except Exception as error:  # noqa: BLE001 -- whatever the user's back end raises
             text = str(error) or (
@@ -119,4 +119,4 @@ def serve_backends(
             )
             request.reply([False, text[-TEXT_LIMIT:]])
 
-    node.kernel.services[SERVICE] = lambda request: tasks.start(answer(request))
+    node.lowlevel.kernel.services[SERVICE] = lambda request: tasks.start(answer(request))

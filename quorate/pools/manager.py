@@ -82,14 +82,14 @@ class Manager(Singleton[Any]):
 
     def __init__(self) -> None:
         self._callers: dict[str, From[Sequence[Any]]] = {}
-        self._clock = self.node.runtime.clock
+        self._clock = self.node.lowlevel.runtime.clock
         self._tasks: asyncio.TaskGroup | None = None  # while `run` acts
 
     async def take_over(self, state: Sequence[Any] | None) -> None:
         node, pool = self.node, self._quorate_pool
         self._send_away()
         await self._find_origin()
-        token = node.runtime.entropy.token
+        token = node.lowlevel.runtime.entropy.token
         if state is not None and not self._is_own(state, self._eras()):
             if state[2]:
                 current_log(LOGGER).warning(
@@ -104,7 +104,7 @@ class Manager(Singleton[Any]):
         self._version: str = node.version
         self._machine = ManagerMachine(pool, node.name, self._version, f"{self._group}-{token(3).hex()}")
         self._machine.adopt(Record(*one[:4]) for one in saved[2])
-        self._launcher = Launcher(node.kernel, pool, self._group)
+        self._launcher = Launcher(node.lowlevel.kernel, pool, self._group)
         self._pids: dict[str, Pid] = {}  # of the runners that are present
         self._talks: dict[str, asyncio.Task[None]] = {}  # with each of those
         self._spawning = False
@@ -242,7 +242,7 @@ class Manager(Singleton[Any]):
         since = None
         if item is not None:
             with suppress(DecodeError):  # the registry reports it
-                member = decode_member(self.node.kernel.codec, item)
+                member = decode_member(self.node.lowlevel.kernel.codec, item)
                 if (
                     manager_name(self._quorate_pool.name) in member.exports
                     and ROLE not in member.labels.roles
@@ -251,7 +251,7 @@ class Manager(Singleton[Any]):
         self._machine.node_is(node, since)
 
     def _key_changed(self, id: str, item: KeyValue | None) -> None:
-        pid = None if item is None else self.node.kernel.codec.decode(item.value)[0]
+        pid = None if item is None else self.node.lowlevel.kernel.codec.decode(item.value)[0]
         if id in self._pids and self._pids[id] != pid:
             del self._pids[id]
             self._talk(id, None)
@@ -336,7 +336,7 @@ class Manager(Singleton[Any]):
             self._talks[id] = self._spawn(work)
 
     async def _follow(self, id: str, pid: Pid) -> None:
-        runner: Ref[Runner] = Ref(self.node.kernel, pid, None)
+        runner: Ref[Runner] = Ref(self.node.lowlevel.kernel, pid, None)
         backoff, first = Backoff(RETRY_S, 2.0), True
         while True:
             try:
@@ -355,7 +355,7 @@ class Manager(Singleton[Any]):
                 self._act()
 
     async def _dismiss(self, pid: Pid) -> None:
-        runner: Ref[Runner] = Ref(self.node.kernel, pid)
+        runner: Ref[Runner] = Ref(self.node.lowlevel.kernel, pid)
         while True:
             with suppress(QuorateError):
                 return await runner.call(Runner.dismiss)

@@ -113,11 +113,11 @@ class _Life:
     def __init__(self, node: Any, orders: Orders, first: Worker | None, log: KeptLog) -> None:
         self.log = log
         self.node: ProcessNode = node
-        self.ending: asyncio.Future[Ending] = self.node.kernel.loop.create_future()
-        self.workers = Workers(node, self._lasts_s, first, orders.version)
+        self.ending: asyncio.Future[Ending] = self.node.lowlevel.kernel.loop.create_future()
+        self.workers = Workers(node.lowlevel, self._lasts_s, first, orders.version)
         self._member: Member = node
         self._orders = orders
-        self._clock = self.node.runtime.clock
+        self._clock = self.node.lowlevel.runtime.clock
         self._session: Session = self._member.store.session
         self._id = 0
         self._runner: Runner | None = None
@@ -162,7 +162,7 @@ class _Life:
             if not self._session.valid():  # without a session, its key would stay for ever
                 raise SessionLost("it has lost its first session")
             self._id = self._session.id
-            cell = start(node.kernel, Runner, (self, pool), {}, self.may_work, self._lasts_s)
+            cell = start(node.lowlevel.kernel, Runner, (self, pool), {}, self.may_work, self._lasts_s)
             assert isinstance(cell.server, Runner)
             self._runner, self._dependents = cell.server, cell.need_control().dependents
             async with timeout(self._clock, self._began + boot_s - self._clock.monotonic()):
@@ -177,7 +177,7 @@ class _Life:
 
     async def _register(self, pid: Pid) -> None:
         key = RUNNERS + f"{self._orders.pool}/{self._orders.id}".encode()
-        put = Put(key, self.node.kernel.codec.encode([pid]), self._id)
+        put = Put(key, self.node.lowlevel.kernel.codec.encode([pid]), self._id)
         while True:
             with suppress(StoreError):
                 found = (await self._member.store.txn([absent(key)], [put], [Get(key)])).results[0]
@@ -196,7 +196,7 @@ class _Life:
     async def close(self) -> None:
         self._watch.cancel()
         if self._runner is not None:
-            self.node.kernel.stop_process(self._runner.pid, SHUTDOWN)
+            self.node.lowlevel.kernel.stop_process(self._runner.pid, SHUTDOWN)
         if self._runner is not None and self._dependents is not None:
             await self._dependents.ended()
             await self.node.down(self._runner.pid)
@@ -257,7 +257,7 @@ class Runner(GenServer):
     def __init__(self, life: _Life, pool: Declaration) -> None:
         self.admitted = asyncio.Event()
         self._life, self._node, self._pool = life, life.node, pool
-        self._clock = life.node.runtime.clock
+        self._clock = life.node.lowlevel.runtime.clock
         self._work: dict[str, _Work] = {}
         self._waiting: dict[str, list[From[None]]] = {}  # for the end of work, by its ticket
         self._fence = 0
@@ -366,7 +366,9 @@ class Runner(GenServer):
         if kind == STREAM:
             return DONE, self._open(work, thing)
         body: Callable[..., Awaitable[Reply]] = self._hold if kind == SERVER else self._call
-        work.pid = start_task(self._node.kernel, body, (work, thing, args, kwargs), {}, work, None).pid
+        work.pid = start_task(
+            self._node.lowlevel.kernel, body, (work, thing, args, kwargs), {}, work, None
+        ).pid
         if kind != RUN:
             self._report()
         if kind == DETACH:
@@ -377,7 +379,7 @@ class Runner(GenServer):
         return caller.later()
 
     def _open(self, work: _Work, fn: object) -> Pid:
-        kernel = self._node.kernel
+        kernel = self._node.lowlevel.kernel
         cell = start(kernel, Source, (fn, self._life.workers, self._failure), {})
         source, pid = cell.server, cell.pid
         assert isinstance(source, Source)
@@ -392,7 +394,7 @@ class Runner(GenServer):
         if work is None:
             self._note_end(ticket)
         elif work.pid is not None:
-            work.reported, kernel = True, self._node.kernel
+            work.reported, kernel = True, self._node.lowlevel.kernel
             work.keeps = work.streams  # a reader may cancel a stream that is at its end
             if work.streams:  # the end of its stream cancels the generator, which gets time to clean up
                 kernel.send(work.pid, END)
@@ -484,7 +486,7 @@ class Runner(GenServer):
             work.tell(DONE, pid)
             await self._node.down(pid)
         except asyncio.CancelledError:
-            self._node.kernel.stop_process(pid, SHUTDOWN)
+            self._node.lowlevel.kernel.stop_process(pid, SHUTDOWN)
             await self._node.down(pid)
             raise
         return DONE, pid

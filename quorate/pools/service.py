@@ -35,7 +35,7 @@ class Pools:
         self._node, self._singletons, self._version, self._contacts = node, singletons, version, contacts
         self._session = session
         self._refs: dict[str, tuple[Declaration, PoolRef]] = {}
-        self._tasks = BackgroundTasks(node.kernel.loop)
+        self._tasks = BackgroundTasks(node.lowlevel.kernel.loop)
         serve_backends(node, contacts, self._tasks)
 
     def ref(self, pool: "Pool") -> "PoolRef":
@@ -81,7 +81,7 @@ class Pools:
         from .manager import Manager
 
         pids = [pid for name in names if (pid := self._singletons.pid_of(name)) is not None]
-        servers = [getattr(self._node.kernel.find(pid), "server", None) for pid in pids]
+        servers = [getattr(self._node.lowlevel.kernel.find(pid), "server", None) for pid in pids]
         return [status for one in servers if isinstance(one, Manager) and (status := one._quorate_status())]
 
     async def close(self) -> None:

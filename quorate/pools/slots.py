@@ -76,7 +76,7 @@ class Slots:
         version: str | None,
     ) -> None:
         self._node, self._singletons, self._pool, self._version = node, singletons, pool, version
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self._manager: Ref[Manager] | None = None
         self._answers = False  # the manager that was found last has sent no caller away since
         self._found_at = -math.inf
@@ -143,7 +143,7 @@ class Slots:
 
     async def _wait(self, since: float) -> Slot:
         pool = self._pool
-        limit = TimeLimit(self._node.kernel, pool.wait_s, since)
+        limit = TimeLimit(self._node.lowlevel.kernel, pool.wait_s, since)
         while (until := limit.ends_at()) > self._clock.monotonic():
             if self._finding.locked() or not self._answers:
                 with suppress(TimeoutError):
@@ -174,7 +174,7 @@ class Slots:
         self._require_running()
         node, now, found = self._node, self._clock.monotonic(), self._found_at
         self._tickets += 1
-        ticket, left_s = f"{node.name}/{node.creation}/{self._tickets}", max(0.001, until - now)
+        ticket, left_s = f"{node.name}/{node.lowlevel.creation}/{self._tickets}", max(0.001, until - now)
         if self._unlinked:
             self._unlinked = {runner: end for runner, end in self._unlinked.items() if end > now}
         answer: Sequence[Any] = ["again"]
@@ -234,7 +234,7 @@ class Slots:
                 self._answers, self._problem, self._found_at = True, "", self._clock.monotonic()
 
     def _require_running(self) -> None:
-        if self._node.kernel.stopping:
+        if self._node.lowlevel.kernel.stopping:
             raise PoolError(
                 f"{self._node.name} is stopping, so nothing happened in the pool {self._pool.name!r}"
             ) from None

@@ -59,7 +59,7 @@ class OtherVersion(Exception):
 
 
 class Host(Protocol):
-    """What `Workers` needs of a node."""
+    """What `Workers` needs of `node.lowlevel`."""
 
     @property
     def runtime(self) -> Runtime: ...
@@ -75,9 +75,9 @@ class Workers:
     """
 
     def __init__(
-        self, node: Host, lasts_s: Callable[[], float], first: Worker | None = None, version: str = ""
+        self, host: Host, lasts_s: Callable[[], float], first: Worker | None = None, version: str = ""
     ) -> None:
-        self._node = node
+        self._host = host
         self._version = version
         self._lasts_s = lasts_s
         self._main = None if first is None else first.main
@@ -87,7 +87,7 @@ class Workers:
 
     def warm(self) -> None:
         """Have a child ready for the next call, unless the node exports nothing that needs one."""
-        if any(map(blocks, self._node.kernel.exports.exported)):
+        if any(map(blocks, self._host.kernel.exports.exported)):
             with suppress(NotCallable):  # the next call reports it
                 self._idle.append(self._idle_worker())
         else:
@@ -127,7 +127,7 @@ class Workers:
                 yield self._value(reply)
             except BaseException:
                 with suppress(TimeoutError, RunnerLost):
-                    async with timeout(self._node.kernel.clock, GRACE_S):
+                    async with timeout(self._host.kernel.clock, GRACE_S):
                         await self._ask(worker, [CLOSE], fn)
                     self._idle.append(worker)
                 raise
@@ -147,7 +147,7 @@ class Workers:
     def _request(
         self, verb: int, fn: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> list[object]:
-        kernel = self._node.kernel
+        kernel = self._host.kernel
         attachments: list[bytes] = []
         data = kernel.codec.encode_attached([list(args), dict(kwargs)], attachments, "arguments")
         return [verb, kernel.exports.name_of(fn), data, *attachments]
@@ -180,8 +180,8 @@ class Workers:
                 return worker
         if self._closed:
             raise _not_started("the runner is stopping")
-        if (simulated := self._node.runtime.start_child) is not None:
-            exports = self._node.kernel.exports
+        if (simulated := self._host.runtime.start_child) is not None:
+            exports = self._host.kernel.exports
             worker = Worker(partial(work, lambda: (exports, self._version)), simulated)
         elif self._main is None:
             raise _not_started("that needs `quorate runner`, and is not possible on Windows")
@@ -210,14 +210,14 @@ class Workers:
         await self._replace(child)
         if reply is not None:
             raise NotCallable(reply[1])
-        name, ending = self._node.kernel.exports.name_of(fn), child.ending
+        name, ending = self._host.kernel.exports.name_of(fn), child.ending
         raise RunnerLost(f"the process of {name} {ending}, so the outcome is unknown")
 
     async def _replace(self, child: Child) -> None:
         """Wait for the end of a child, which gets `GRACE_S` for it. Then start another one, unless one is idle."""
         try:
             with suppress(TimeoutError):
-                async with timeout(self._node.kernel.clock, GRACE_S):
+                async with timeout(self._host.kernel.clock, GRACE_S):
                     await child.ended()
         finally:
             child.kill()
@@ -229,7 +229,7 @@ class Workers:
         kind = reply[0]
         if kind == VALUE:
             try:
-                return self._node.kernel.codec.decode_attached(reply[1], reply[2:])[0]
+                return self._host.kernel.codec.decode_attached(reply[1], reply[2:])[0]
             except DecodeError as error:
                 raise _lost(error) from error
         if kind == RAISED:

@@ -106,8 +106,8 @@ class Fanout:
     """Sends what this node publishes, and fills the mailboxes of its own members. Each node has one."""
 
     def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
-        self._kernel = node.kernel
-        self._entropy = node.runtime.entropy
+        self._kernel = node.lowlevel.kernel
+        self._entropy = node.lowlevel.runtime.entropy
         self._replicator = replicator
         self._tasks = tasks
         self._groups: dict[bytes, _LocalGroup] = {}

@@ -100,11 +100,11 @@ class FarPeers:
     def __init__(
         self, node: ProcessNode, copies: Copies, tasks: BackgroundTasks, config: LinkConfig, owner: Owner
     ) -> None:
-        clock, beat_s = node.runtime.clock, config.heartbeat_s
+        clock, beat_s = node.lowlevel.runtime.clock, config.heartbeat_s
         self.overlay = Overlay(node, tasks, beat_s, self._receive, self._neighbour_lost, self._search_soon)
         self.outgoing = Outgoing(config.high_water_bytes)
         self.published: Callable[[bytes, bytes, int, int], None] = lambda *_: None
-        self._log = node.kernel.limited_log
+        self._log = node.lowlevel.kernel.limited_log
         self._clock = clock
         self._copies = copies
         self._own = copies.own

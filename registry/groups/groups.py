@@ -95,7 +95,7 @@ class Groups:
 
     def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
         self._node = node
-        self._kernel = node.kernel
+        self._kernel = node.lowlevel.kernel
         self._replicator = replicator
         self._fanout = Fanout(node, replicator, tasks)
         self._watched = _Watched(replicator)
@@ -292,7 +292,11 @@ class Groups:
         leaves (rendezvous hashing). The cost grows with the number of members.
         """
         key = self._key(group)
-        seed = int(self._node.runtime.entropy.random() * _MASK) if by is None else hash64(encode_name(by))
+        seed = (
+            int(self._node.lowlevel.runtime.entropy.random() * _MASK)
+            if by is None
+            else hash64(encode_name(by))
+        )
         best, picked = -1, None
         for rows in self._replicator.visible:
             if key not in rows.groups:
@@ -325,7 +329,7 @@ class Groups:
             timeout_s,
             at_once=SLICE,
         )
-        random = self._node.runtime.entropy.random
+        random = self._node.lowlevel.runtime.entropy.random
         offers = []
         for node, answer in answers.values.items():
             match answer:

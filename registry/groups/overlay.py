@@ -83,7 +83,7 @@ class Overlay:
         self.ring = Ring(node.name)
         self._node = node
         self._name = node.name
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self._tasks = tasks
         self._beat_s = beat_s
         self._receive, self._lost, self._found = receive, lost, found
@@ -99,7 +99,7 @@ class Overlay:
         self._arrived_bytes = 0
         self._flushes = Paced(self._clock, tasks, PACE_S, self.flush)
         self._hurried = Paced(self._clock, tasks, HURRIED_PACE_S, self.flush)
-        node.kernel.services[PASS] = self._serve
+        node.lowlevel.kernel.services[PASS] = self._serve
 
     def keep_neighbours(self, wanted: bool) -> None:
         """Stay linked with the neighbours in `ring`, or with none. Call this after each change of it."""
@@ -163,10 +163,14 @@ class Overlay:
             direct = dict.fromkeys(name for name in names if now < self._bypassed.get(name, now))
             names = [name for name in names if name not in direct]
             for name in direct:
-                self._queue(name, (kind, self._name, self._node.creation, content, [name], [notes[name]]))
+                self._queue(
+                    name, (kind, self._name, self._node.lowlevel.creation, content, [name], [notes[name]])
+                )
         for start in range(0, len(names), RECEIVERS):
             some = names[start : start + RECEIVERS]
-            self._route((kind, self._name, self._node.creation, content, some, [notes[one] for one in some]))
+            self._route(
+                (kind, self._name, self._node.lowlevel.creation, content, some, [notes[one] for one in some])
+            )
 
     def is_busy(self) -> bool:
         """Whether so much waits for the links that a sender should wait."""
@@ -180,12 +184,14 @@ class Overlay:
             while queue.batches:
                 request = Request(PASS, (pack(queue.batches[0].parcels),), {}, None)
                 try:
-                    self._node.kernel.remote.request(node_itself(hop), request, WhenFull.REFUSE)
+                    self._node.lowlevel.kernel.remote.request(node_itself(hop), request, WhenFull.REFUSE)
                 except Busy:
                     self._flushes.soon()
                     break
                 except TooLarge as error:
-                    self._node.kernel.limited_log.warning("cannot pass on a published message: %s", error)
+                    self._node.lowlevel.kernel.limited_log.warning(
+                        "cannot pass on a published message: %s", error
+                    )
                 queue.size_bytes -= queue.batches.popleft().size_bytes
             else:
                 self._queues.pop(hop, None)
@@ -254,5 +260,7 @@ class Overlay:
                     if (note := self._route(parcel)) is not None:
                         await self._receive(parcel[0], parcel[1], parcel[2], parcel[3], note)
             except (DecodeError, TypeError, ValueError, LookupError) as error:
-                self._node.kernel.limited_log.error("cannot read what was passed on for groups: %r", error)
+                self._node.lowlevel.kernel.limited_log.error(
+                    "cannot read what was passed on for groups: %r", error
+                )
             self._arrived_bytes -= len(self._arrived.popleft())

@@ -91,15 +91,15 @@ class Replicator:
         contacts: Sequence[str],
         ring: LinkConfig | None = None,
     ) -> None:
-        self.own = OwnRows(node.name, node.creation)
-        self._clock = node.runtime.clock
+        self.own = OwnRows(node.name, node.lowlevel.creation)
+        self._clock = node.lowlevel.runtime.clock
         self._copies = copies = Copies(self.own, self._clock)
         self.visible = copies.visible
         self.group_listeners, self.name_listeners = copies.group_listeners, copies.name_listeners
         self.far = FarPeers(node, copies, tasks, ring or LinkConfig(), self)
         self.refreshed = False  # at least once
         self._node = node
-        self._kernel = node.kernel
+        self._kernel = node.lowlevel.kernel
         self._store = store
         self._tasks = tasks
         self._listed = listed

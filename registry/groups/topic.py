@@ -83,7 +83,7 @@ class Subscriber(Generic[T]):
         if self._pid is not None:
             raise RuntimeError("this subscription was used before: call subscribe() again")
         self._pid = start_proxy(
-            self._node.kernel, self._accept, "subscriber", waiting=self._messages.__len__
+            self._node.lowlevel.kernel, self._accept, "subscriber", waiting=self._messages.__len__
         ).pid
         self._node.watch(self._pid, lambda _: self._news.set())
         try:
@@ -96,7 +96,7 @@ class Subscriber(Generic[T]):
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self._node.kernel.stop_process(self.pid, "normal")
+        self._node.lowlevel.kernel.stop_process(self.pid, "normal")
         self._messages.clear()
 
     def __aiter__(self) -> Self:
@@ -106,7 +106,7 @@ class Subscriber(Generic[T]):
         self._taken += 1
         if self._taken % SLICE == 0:
             await asyncio.sleep(0)
-        while self._messages or not self._node.kernel.has_ended(self.pid):
+        while self._messages or not self._node.lowlevel.kernel.has_ended(self.pid):
             if not self._messages:
                 self._news.clear()
                 await self._news.wait()

@@ -39,7 +39,7 @@ class MergeRuns:
         self._node = node
         self._key = key
         self._screen = screen
-        self._timeout_s = node.kernel.config.call_timeout_s
+        self._timeout_s = node.lowlevel.kernel.config.call_timeout_s
         self._hold: Hold | None = None
         self._is_decided = False  # the merge has returned
         self._has_ended = False
@@ -58,7 +58,7 @@ class MergeRuns:
             if not screen.is_alive():
                 return True
             reachable("names: a merge after a conflict is repeated")
-            self._node.kernel.limited_log.warning(
+            self._node.lowlevel.kernel.limited_log.warning(
                 "the merge for %r has failed, and will be repeated: %s%s",
                 asked.term,
                 str(error) or type(error).__name__,
@@ -71,7 +71,7 @@ class MergeRuns:
         return True
 
     async def _within_deadline(self, merge: Callable[[], Awaitable[object]]) -> None:
-        clock, deadline_s = self._node.kernel.clock, DEADLINE * self._timeout_s
+        clock, deadline_s = self._node.lowlevel.kernel.clock, DEADLINE * self._timeout_s
         ends_at = clock.monotonic() + deadline_s
         try:
             async with timeout(clock, deadline_s):

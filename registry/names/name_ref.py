@@ -198,14 +198,14 @@ class NameRouter:
         tasks: BackgroundTasks,
         screens: Mapping[Pid, MergeScreen],
     ) -> None:
-        self.kernel = node.kernel
+        self.kernel = node.lowlevel.kernel
         self.scopes = scopes
         self.finders: Mapping[Scope, Finder] = {
             "strong": singletons.find,
             "available": scopes["available"].lookup,
         }
         self._singletons = singletons
-        self._clock = node.runtime.clock
+        self._clock = node.lowlevel.runtime.clock
         self._tasks = tasks
         self._screens = screens  # of the processes with a merge in progress
         self._held: dict[Address, Held] = {}

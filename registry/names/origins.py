@@ -31,11 +31,11 @@ class Origins:
     """Makes the origins for the processes of one node."""
 
     def __init__(self, node: ProcessNode) -> None:
-        locate = node.runtime.locate
+        locate = node.lowlevel.runtime.locate
         hostname, self._process_id = locate() if locate else ("", 0)
         self._host = hostname.encode()[:_HOST_BYTES]
-        self._cells = node.kernel.cells
-        self._clock = node.runtime.clock
+        self._cells = node.lowlevel.kernel.cells
+        self._clock = node.lowlevel.runtime.clock
 
     def of(self, pid: Pid) -> bytes:
         cell = self._cells.get(pid.serial)

@@ -56,11 +56,11 @@ class NameSurvey:
     """Names include their namespace."""
 
     def __init__(self, registry: Registry) -> None:
-        self._strong = registry._strong
-        self._available = registry._available
-        self._replicator = registry._replicator
-        self._store = registry._strong._store
-        self._codec = registry._node.kernel.codec
+        self._strong = registry.lowlevel.strong
+        self._available = registry.lowlevel.available
+        self._replicator = registry.lowlevel.replicator
+        self._store = registry.lowlevel.store
+        self._codec = registry.lowlevel.codec
 
     def longest_hold_s(self) -> float:
         """Of the locks that are held now, in the whole cluster."""

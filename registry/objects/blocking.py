@@ -118,7 +118,7 @@ class Worker:
             child = self._child = await self._start(location, frequent=frequent)
         elif (outdated := self._compare_globals()) is not None:
             raise outdated
-        dev = isinstance(self._node.runtime.clock, DebugClock)
+        dev = isinstance(self._node.lowlevel.runtime.clock, DebugClock)
         run = Run(location, encode_name(server.name), server.fence, host.last_save().data, at, dev)
         serving = host.children().task(self._serve(child, run))
         try:
@@ -145,7 +145,7 @@ class Worker:
         if isinstance(child, Fork) and not self._left:
             return False
         why = f"it {self._left}" if self._left else self._node.lowlevel.templates.refusal(location)
-        if why and not self._told and self._node.runtime.start_child is None:
+        if why and not self._told and self._node.lowlevel.runtime.start_child is None:
             self._told = True
             log = log_about(self._node, self._server.name, self._server.fence)
             log.info("the job %s keeps its process between its runs, because %s", self._server.name, why)
@@ -153,21 +153,25 @@ class Worker:
 
     async def _start(self, location: Location, *, frequent: bool) -> Child:
         server, node, children = self._server, self._node, self._server._quorate_runtime.host().children()
-        require_runnable(self._function, node.runtime)
+        require_runnable(self._function, node.lowlevel.runtime)
         if self._child is not None:
             await self._child.ended()
-        start: Callable[..., Child] = node.runtime.start_child or partial(
-            DebuggedChild, clock=node.runtime.clock
+        start: Callable[..., Child] = node.lowlevel.runtime.start_child or partial(
+            DebuggedChild, clock=node.lowlevel.runtime.clock
         )
-        if frequent and node.runtime.start_child is None and (template := await self._template(location)):
-            start = partial(Fork, template=template, clock=node.runtime.clock)
+        if (
+            frequent
+            and node.lowlevel.runtime.start_child is None
+            and (template := await self._template(location))
+        ):
+            start = partial(Fork, template=template, clock=node.lowlevel.runtime.clock)
         return children.add(
             start(
                 main,
                 f"{server.name!r} of {node.name}",
                 Subject(node.name, server.name, server.fence).fields(),
                 children.lasts_s,
-                grace_s=node.kernel.config.exit_deadline_s,
+                grace_s=node.lowlevel.kernel.config.exit_deadline_s,
                 environment=environment_of(server.name, server.fence),
             )
         )
@@ -177,8 +181,8 @@ class Worker:
         node, children = self._node, self._server._quorate_runtime.host().children()
         templates, clock, grace_s = (
             node.lowlevel.templates,
-            node.runtime.clock,
-            node.kernel.config.exit_deadline_s,
+            node.lowlevel.runtime.clock,
+            node.lowlevel.kernel.config.exit_deadline_s,
         )
         start = partial(Template, be_template, f"template of {node.name}", grace_s=grace_s, clock=clock)
         while not templates.refusal(location):
@@ -243,7 +247,7 @@ class Worker:
 
     async def _checkpoint(self, data: bytes) -> list[str]:
         try:
-            await self._server.checkpoint(self._node.kernel.codec.decode(data, limited=False))
+            await self._server.checkpoint(self._node.lowlevel.kernel.codec.decode(data, limited=False))
         except QuorateError as error:
             return [type(error).__name__, error.outcome, str(error)]
         return []
@@ -255,7 +259,7 @@ class Worker:
         if isinstance(error, ChildFailed):
             log.error("%r has failed while it stopped", server.name, exc_info=error)
         elif ending is not None and ending.overdue:
-            limit_s = self._node.kernel.config.exit_deadline_s
+            limit_s = self._node.lowlevel.kernel.config.exit_deadline_s
             log.warning("%r did not end within %g s after SIGTERM, so it was killed", server.name, limit_s)
 
 

@@ -164,7 +164,7 @@ class Identities:
                     break
             except StoreError as error:
                 log.info("cannot record the names of %s yet, will retry: %s", kind.__qualname__, error)
-                await sleep(self._node.runtime.clock, RETRY_S)
+                await sleep(self._node.lowlevel.runtime.clock, RETRY_S)
         self._settled.update(names)
         self._recording.discard(kind)
         self._changed()

@@ -61,9 +61,9 @@ class SingletonTransport:
     """The transport of one node."""
 
     def __init__(self, node: ProcessNode, reader: Reader) -> None:
-        teach(node.kernel.codec, node.exports)
+        teach(node.lowlevel.kernel.codec, node.exports)
         self._node = node
-        self._kernel = node.kernel
+        self._kernel = node.lowlevel.kernel
         self._reader = reader
         self._acts: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self.acting = False  # an action runs, so later ones wait
@@ -76,10 +76,10 @@ class SingletonTransport:
         self._waiting: dict[str, deque[tuple[Pid, Message]]] = {}
         # By node: replies that wait for a link, because perhaps only the caller's node can make it.
         self._unlinked: dict[str, list[tuple[Pid, Message]]] = {}
-        self._tasks = BackgroundTasks(node.kernel.loop)
+        self._tasks = BackgroundTasks(node.lowlevel.kernel.loop)
         self.task = self._tasks.start  # for work that has to wait, and reports its result through `submit`
         self._subscription = node.on_nodes(self._node_event)
-        process = start_proxy(node.kernel, self.arrived, "singletons")
+        process = start_proxy(node.lowlevel.kernel, self.arrived, "singletons")
         self.pid, process.handlers = process.pid, self.handlers
 
     def submit(self, act: Callable[..., object], *args: Any) -> None:
@@ -111,7 +111,7 @@ class SingletonTransport:
     def avoid(self, host: Pid) -> None:
         """This host leaves. From now on, the router's messages to it are returned without being sent."""
         self._avoided.add(host)
-        self._node.runtime.clock.call_later(AVOID_S, self._avoided.discard, host)
+        self._node.lowlevel.runtime.clock.call_later(AVOID_S, self._avoided.discard, host)
 
     def peers(self) -> list[Pid]:
         """The hosts to which this one has sent anything over the present links."""
@@ -152,7 +152,7 @@ class SingletonTransport:
         if to.node not in self._unlinked:
             kept: list[tuple[Pid, Message]] = []
             self._unlinked[to.node] = kept
-            self._node.runtime.clock.call_later(LINK_S, self._drop, to.node, kept)
+            self._node.lowlevel.runtime.clock.call_later(LINK_S, self._drop, to.node, kept)
         self._unlinked[to.node].append((to, reply))
 
     def _drop(self, node: str, kept: list[tuple[Pid, Message]]) -> None:
@@ -252,4 +252,4 @@ class SingletonTransport:
         for ref in self._watched.values():
             self._node.unwatch(ref)
         await self._tasks.close()
-        self._node.kernel.stop_process(self.pid, "shutdown")
+        self._node.lowlevel.kernel.stop_process(self.pid, "shutdown")

@@ -80,7 +80,7 @@ class DropRecord:
         site = self._site
         troubles = [one for one in site.failures.troubles(site.now(), site.clock.wall()) if one.kind == DROP]
         count, groups = site.reports.drop_count, self._groups()
-        if not await self._store(own_entries(site.node.name, site.node.creation, troubles)):
+        if not await self._store(own_entries(site.node.name, site.node.lowlevel.creation, troubles)):
             return False
         self._written_count, self._written_groups = count, groups
         self._renew_at = site.now() + renewal_s(site)

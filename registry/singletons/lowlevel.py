@@ -72,7 +72,7 @@ class SingletonsLowLevel:
             if function := blocking_function(kind):
                 from quorate.registry.objects.blocking import require_runnable
 
-                require_runnable(function, self._node.runtime)
+                require_runnable(function, self._node.lowlevel.runtime)
         self.parts.open(self._get)
 
     def refuse(self, error: Exception) -> None:

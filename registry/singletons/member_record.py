@@ -61,7 +61,7 @@ class MemberRecord:
         )
         self._key = member_key(site.node.name)
         self._library = library
-        locate = site.node.runtime.locate
+        locate = site.node.lowlevel.runtime.locate
         self._hostname, self._process_id = ("", 0) if locate is None else locate()
         self._passes_on = passes_on
         self._progress = asyncio.Event()
@@ -132,7 +132,7 @@ class MemberRecord:
         node = self._site.node
         return Member(
             node.name,
-            node.creation,
+            node.lowlevel.creation,
             self._site.transport.pid,
             self._weight,
             self.draining or self.drained or self._admission.is_refused,

@@ -367,7 +367,7 @@ class Singletons:
         key = encode_name(term_of(name))
         if (item := self._store.peek(WANTS + key).value) is None:
             return self._router.ref(key)
-        return self.lowlevel.access.ref(key, decode_spec(self._node.kernel.codec, item))
+        return self.lowlevel.access.ref(key, decode_spec(self._node.lowlevel.kernel.codec, item))
 
     def pid_of(self, name: object) -> Pid | None:
         """The process of a singleton, or None if it does not run on this node."""

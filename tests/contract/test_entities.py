@@ -161,7 +161,7 @@ def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
         assert await node.entities(Chat).count() == len(keys)
         texts, after = [], b""
         while after or not texts:
-            page = await node.admin.run("entity_keys", ["chat", "", after, 3])
+            page = await node.lowlevel.admin.run("entity_keys", ["chat", "", after, 3])
             texts, after = texts + page["keys"], page["after"]
         assert sorted(texts) == sorted(map(str, keys))
 
@@ -299,7 +299,9 @@ def test_a_renamed_class_is_listed_before_its_names_are_recorded(look):
             async def finds():
                 await node.ready()
                 if look == "command":
-                    return (await node.admin.run("entity_keys", ["talk", "", b"", 10]))["keys"] == ["x"]
+                    return (await node.lowlevel.admin.run("entity_keys", ["talk", "", b"", 10]))["keys"] == [
+                        "x"
+                    ]
                 talks = node.entities(Talk)
                 return await listed(talks) == ["x"] if look == "keys" else await talks.show("x")
 
@@ -379,13 +381,13 @@ def test_the_stored_keys_of_an_owner_that_cannot_be_reached_come_before_the_erro
 
 def test_the_count_for_the_page_never_waits_and_follows_changes():
     async def story(sim, node):
-        assert await node.admin.run("entity_classes", False) is None
+        assert await node.lowlevel.admin.run("entity_classes", False) is None
         for key in range(2):
             await node.entity(Chat, key).call(Chat.say, "hello")
             await asyncio.sleep(10)
-            await node.admin.run("entity_classes", False)
+            await node.lowlevel.admin.run("entity_classes", False)
             await asyncio.sleep(1)
-            [counted] = await node.admin.run("entity_classes", False)
+            [counted] = await node.lowlevel.admin.run("entity_classes", False)
             assert (counted["class"], counted["count"], counted["missing"]) == ("chat", key + 1, [])
 
     on_client(story, Chat)

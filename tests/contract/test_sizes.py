@@ -287,7 +287,7 @@ async def test_an_idle_entity_that_is_killed_does_not_repeat_its_save(stage):
     node = stage.sim.node(FIRST)
     (pid,) = [
         cell.pid
-        for cell in node.kernel.cells.values()
+        for cell in node.lowlevel.kernel.cells.values()
         if isinstance(getattr(cell, "server", None), Probe) and cell.server.name == key
     ]
     with patch.object(StatesByKey, "_save", side_effect=NoQuorum("no reply")) as save:

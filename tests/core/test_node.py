@@ -44,7 +44,7 @@ def test_a_node_is_opened_once_and_closing_a_closed_one_is_harmless() -> None:
             with pytest.raises(RuntimeError, match="already open"):
                 await node.open()
             with pytest.raises(RuntimeError, match="before"):
-                node.attach(cast("World", None))  # type: ignore[arg-type]
+                node.lowlevel.attach(cast("World", None))  # type: ignore[arg-type]
             with pytest.raises(LinkError, match="without a link layer"):
                 await node.connect("b@127.0.0.1:9102")
             assert node.nodes() == []
@@ -78,13 +78,13 @@ def test_each_channel_and_each_operation_has_one_handler(play: Play) -> None:
             return args
 
         node.lowlevel.on_channel(Channel.RAFT, print)
-        node.admin.add("status", handler)
+        node.lowlevel.admin.add("status", handler)
         for channel in (Channel.RAFT, Channel.SIGNALS):
             with pytest.raises(ConfigError):
                 node.lowlevel.on_channel(channel, print)
         with pytest.raises(ConfigError):
-            node.admin.add("status", handler)
+            node.lowlevel.admin.add("status", handler)
         with pytest.raises(ConfigError, match="has no operation"):
-            await node.admin.run("no such", None)
+            await node.lowlevel.admin.run("no such", None)
 
     play.one(main)

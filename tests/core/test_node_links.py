@@ -49,7 +49,7 @@ async def node(
         seeds=seeds,
         config=LinkConfig.local(),
     )
-    made.attach(links)
+    made.lowlevel.attach(links)
     async with made:
         yield made
 
@@ -199,8 +199,8 @@ def test_channels_and_admin_requests_reach_their_handlers() -> None:
             async def double(args: Any) -> int:
                 return int(args) * 2
 
-            a.admin.add("double", double)
-            assert await a.admin.run("double", 21) == 42
+            a.lowlevel.admin.add("double", double)
+            assert await a.lowlevel.admin.run("double", 21) == 42
 
     run_on("asyncio", main())
 
@@ -256,8 +256,8 @@ def test_a_node_that_closes_is_off_the_network_before_its_clients_have_their_ans
                     await go_on.wait()
 
             async with node(one, seeds=(two,)) as a:
-                a.admin.add("slow", slow)
-                a.admin.add("close", lambda args: a.close())
+                a.lowlevel.admin.add("slow", slow)
+                a.lowlevel.admin.add("close", lambda args: a.close())
                 await a.connect(two)
                 async with AdminClient(real_runtime(), one, COOKIE) as client:
                     waiting = asyncio.ensure_future(client.request("slow"))

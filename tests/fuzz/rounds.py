@@ -191,8 +191,8 @@ class Attacker:
 
         self.calls += [asyncio.create_task(call()) for _ in range(3)]
         victim.watch(target, lambda down: None)
-        if (cell := victim.kernel.find(self.stage.targets[1])) is not None:
-            victim.kernel.link(cell, target)
+        if (cell := victim.lowlevel.kernel.find(self.stage.targets[1])) is not None:
+            victim.lowlevel.kernel.link(cell, target)
         await self.stage.settle()
         state = victim._remote.peers.get(ATTACKER)
         self.traffic.pending = [1, *(state.calls if state else ())]
@@ -200,7 +200,7 @@ class Attacker:
 
 def check_tables(stage: Stage) -> None:
     """Each link and monitor of a peer is known on both of its records, so the limits count it, and it ends with the link."""
-    kernel, peers = stage.victim.kernel, stage.victim._remote.peers
+    kernel, peers = stage.victim.lowlevel.kernel, stage.victim._remote.peers
     for peer in peers.values():
         assert len(peer.links) <= 2 * LIMIT + OWN, f"{len(peer.links)} links with {peer.name}"
         assert len(peer.monitored_by) <= LIMIT, f"{len(peer.monitored_by)} monitors of {peer.name}"

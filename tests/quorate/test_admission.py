@@ -81,7 +81,7 @@ def test_a_ready_node_offers_a_class_that_was_renamed():
         node = await start(sim, "n2")
         node.export(Purse, "purse", formerly=["wallet"])
         await node.ready()
-        record = decode_member(node.kernel.codec, node.store.peek(member_key(node.name)).value)
+        record = decode_member(node.lowlevel.kernel.codec, node.store.peek(member_key(node.name)).value)
         assert "purse" in record.exports
 
     play("sql", scene)
@@ -212,7 +212,7 @@ def test_a_second_node_with_a_living_name_is_refused_and_the_first_goes_on(store
                     await second.ready()
                 assert await post(client, 1) == {6}
             assert await post(client, 1) == {7}
-            assert first.creation in [one.creation for one in client.members()]
+            assert first.lowlevel.creation in [one.creation for one in client.members()]
 
     asyncio.run(main())
 

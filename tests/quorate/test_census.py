@@ -36,7 +36,7 @@ def test_running_models_explain_their_memory(tmp_path, monkeypatch):
                 processes, records = node._census()
                 return sys.getallocatedblocks() - PROCESS_BLOCKS * processes - RECORD_BLOCKS * records
 
-            before, kernel = await unexplained_after(range(20)), node.kernel
+            before, kernel = await unexplained_after(range(20)), node.lowlevel.kernel
             assert await unexplained_after(range(20, 220)) <= before
         assert kernel.model_fields == 0
 

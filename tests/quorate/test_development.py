@@ -21,7 +21,7 @@ COOKIE = "a cookie for tests"
 
 
 def is_dev(node):
-    return isinstance(node.runtime.clock, DebugClock)
+    return isinstance(node.lowlevel.runtime.clock, DebugClock)
 
 
 @pytest.mark.parametrize(

@@ -158,7 +158,9 @@ def test_a_voter_waits_for_a_hung_disk_for_its_grace_too(stall_s, survives):
 @pytest.mark.long
 def test_a_real_disk_gets_the_grace_too(tmp_path, monkeypatch):
     async def main():
-        disk = quorate.Node("a@127.0.0.1:9101", cookie=COOKIE, data_dir=tmp_path, grace_s=0.6).runtime.disk
+        disk = quorate.Node(
+            "a@127.0.0.1:9101", cookie=COOKIE, data_dir=tmp_path, grace_s=0.6
+        ).lowlevel.runtime.disk
         file = await disk.create("file")
         released = threading.Event()
         monkeypatch.setattr(os, "fdatasync", lambda _: released.wait())

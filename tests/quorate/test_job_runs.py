@@ -52,7 +52,7 @@ class Cluster:
         return self.sim.node("n1")
 
     def wall(self) -> float:
-        return self.node.runtime.clock.wall()
+        return self.node.lowlevel.runtime.clock.wall()
 
     async def status(self) -> JobStatus:
         (one,) = await self.sim.start("n1", self.node.jobs.list())
@@ -372,7 +372,7 @@ def test_the_record_of_an_earlier_release_counts() -> None:
         async with running(kind) as cluster:
             key, codec, today = (
                 JOBS + encode_name("w"),
-                cluster.node.kernel.codec,
+                cluster.node.lowlevel.kernel.codec,
                 cluster.wall() // DAY * DAY,
             )
             earlier = Put(key, codec.encode(["work: 86400 s", today - 3 * DAY]))

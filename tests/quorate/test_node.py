@@ -279,7 +279,7 @@ def test_a_node_with_a_new_data_directory_votes_again_and_repeats_no_creation(tm
                 await a.store.txn([], [Put(b"k", b"v")])
             shutil.rmtree(tmp_path / "c")
             async with node(voters[2], voters, tmp_path) as again:
-                assert again.creation > c.creation
+                assert again.lowlevel.creation > c.lowlevel.creation
                 while again.store.status().role == "learner":  # noqa: ASYNC110 -- there is no event for it
                     await asyncio.sleep(0.01)
                 found = await again.store.get(b"k")

@@ -21,5 +21,5 @@ from tests.support import run
 def test_a_proxy_in_a_pod_gets_a_warning(options, warns, in_pod, monkeypatch, caplog):
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1" * in_pod)
     node = Node(cookie="the cookie of these tests", **options)
-    run(own_name(node._settings, node.runtime))
+    run(own_name(node._settings, node.lowlevel.runtime))
     assert ("Set listen_host" in caplog.text) == (warns and in_pod)

@@ -179,7 +179,7 @@ def test_a_node_that_fails_while_it_gets_ready_says_why() -> None:
             node = await sim.up("n1")
             waiting = sim.start("n1", node.ready())
             await sim.run_for(1.0)
-            node.application_failed(quorate.ApplicationFailed("the shop has burnt down"))
+            node._application_failed(quorate.ApplicationFailed("the shop has burnt down"))
             with pytest.raises(quorate.ApplicationFailed, match="burnt down"):
                 await waiting
 

@@ -45,7 +45,7 @@ def start_once(file):
 
 async def admits(node, cookie):
     try:
-        async with AdminClient(node.runtime, node.name, cookie, timeout_s=60):
+        async with AdminClient(node.lowlevel.runtime, node.name, cookie, timeout_s=60):
             return True
     except CookieMismatch:
         return False

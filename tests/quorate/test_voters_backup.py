@@ -107,7 +107,7 @@ def test_all_pages_are_of_one_moment(name, tmp_path):
             await write(1)
             values, number, start = [], 0, b""
             while start is not None:
-                reply = await node.admin.run("backup_states", [number, 1])
+                reply = await node.lowlevel.admin.run("backup_states", [number, 1])
                 number, start = reply["number"], reply["rest"]
                 values += [value for key, value in reply["rows"] if b"owner" in key]
                 await write(len(values) + 2)

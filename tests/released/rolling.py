@@ -197,7 +197,7 @@ async def main(name, *voters):
         await node.ready(timeout_s=60)
         await node.registry.register(name, await node.start(Named))
         refs = await objects(node)
-        callers = {label: Caller(*one, f"{name}/{node.creation}") for label, one in refs.items()}
+        callers = {label: Caller(*one, f"{name}/{node.pid.creation}") for label, one in refs.items()}
         print(json.dumps(quorate.__file__), flush=True)
         while order := await asyncio.to_thread(sys.stdin.readline):
             print(json.dumps(await obey(node, refs, callers, *order.split())), flush=True)

@@ -87,7 +87,7 @@ def test_a_singleton_has_the_deaths_of_its_owners_and_its_state(seventh):
     async def steps(sim, _):
         node = await start(sim, *sim.names)
         history = await node.store.get(HISTORIES + encode_name("singleton doomed"))
-        assert len(decode_history(node.kernel.codec, history).row.deaths) >= DEATHS - 1
+        assert len(decode_history(node.lowlevel.kernel.codec, history).row.deaths) >= DEATHS - 1
         await sim.run_for(60)
         assert await (await find(node, "singleton", "doomed")).call(Guests.read) == ["saved"]
 

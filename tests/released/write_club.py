@@ -179,7 +179,7 @@ async def with_the_rest(sim):
     assert await n1.entity(Scale, 1).call(Scale.read) == (70, 70)
 
     await sim.start("n1", hold(n1, "host", metadata="kept"))
-    since = n1.runtime.clock.wall()
+    since = n1.lowlevel.kernel.clock.wall()
     for _ in ("holder", "waiter"):
         sim.start("n1", lock(n1))
         await sim.run_for(5)

@@ -180,7 +180,7 @@ class Scene:
                 for one in await registry.names(scope=scope)
             ],
             "tickets": await self.node.store.range(b"nq/"),
-            "rows": registry.row_count(),
+            "rows": registry.lowlevel.row_count(),
             "watches": [names.watchers.count for names in registry._scopes.values()],
             "processes": [node.processes() for node in nodes],
             "applications": self.node.applications(),

@@ -191,7 +191,7 @@ class Cluster:
     def questions(self):
         asked = []
         for name in NODES:
-            services = self.sim.node(name).kernel.services
+            services = self.sim.node(name).lowlevel.kernel.services
             services[SERVICE] = lambda request, serve=services[SERVICE]: (asked.append(1), serve(request))
         return asked
 
@@ -356,7 +356,7 @@ async def test_a_long_queue_fails_no_call_costs_few_questions_and_hides_no_deadl
 async def test_a_node_that_gives_no_answer_hides_no_deadlock_among_others(cluster, trouble):
     refs = await cluster.pair("plain")
     bystander = await cluster.make("plain", "c", "n1")
-    services = cluster.node.kernel.services
+    services = cluster.node.lowlevel.kernel.services
     del services[SERVICE]
     if trouble != "earlier release":
         services[SERVICE] = lambda request: trouble == "silent" or request.reply([b"\x91\x01"])
@@ -368,7 +368,7 @@ async def test_a_node_that_gives_no_answer_hides_no_deadlock_among_others(cluste
 async def test_an_invalid_question_is_refused(cluster):
     for args in [(), (1,), ([1],), ([b"\xc1"],), ([b"\x91\x01"],)]:
         with pytest.raises(quorate.NotCallable):
-            await cluster.node.kernel.ask(node_itself(cluster.sim.full("n2")), SERVICE, args, {}, 5)
+            await cluster.node.lowlevel.kernel.ask(node_itself(cluster.sim.full("n2")), SERVICE, args, {}, 5)
 
 
 async def balances(wallets):

@@ -60,7 +60,7 @@ def test_without_faults_nothing_is_lost_while_idle_links_come_and_go(seed: int) 
                 member.on_nodes(lambda event: closed.append(event) if isinstance(event, NodeLost) else None)
 
             async def talk(source: int, target: int) -> list[int]:
-                ref = Ref[Tally](members[source].kernel, tallies[target].pid)
+                ref = Ref[Tally](members[source].lowlevel.kernel, tallies[target].pid)
                 sent = list[int]()
                 for number in range(100 * source, 100 * source + 30):
                     await asyncio.sleep(IDLE_S * dice.choice([0.0, 0.01, 1.0, 1.25, 1.26, 1.5, 2.0]))

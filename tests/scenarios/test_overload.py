@@ -96,7 +96,7 @@ def test_the_excess_is_refused_without_an_effect_and_the_rest_is_served(kind, wh
         ends = await sim.start("n1", offer(call, (3, 15), (0.5, 4)))
 
         refused = {number for number, end in enumerate(ends) if isinstance(end, CallRefused)}
-        assert len(refused) == sim.node("n1").kernel.overload.refused > 200
+        assert len(refused) == sim.node("n1").lowlevel.kernel.overload.refused > 200
         assert not refused & set(await sim.start("n1", ref.call(Desk.read)))
         assert ends[:-20].count(None) >= 0.6 * 15 * CAPACITY
         assert ends[-10:] == [None] * 10
@@ -109,7 +109,7 @@ def test_the_excess_is_refused_without_an_effect_and_the_rest_is_served(kind, wh
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 def test_late_replies_show_an_overload_and_then_nothing_is_kept(kind):
     async def scenario(sim):
-        ref, kernel = await placed(sim, kind, "n2"), sim.node("n1").kernel
+        ref, kernel = await placed(sim, kind, "n2"), sim.node("n1").lowlevel.kernel
 
         ends = await sim.start("n1", offer(lambda n: ref.within(1).call(Desk.work, n), (3, 20)))
         await sim.run_for(3)
@@ -180,7 +180,7 @@ def test_the_backlog_of_a_steep_burst_is_bounded_and_worked_off():
         assert len(sent) < 2 * 120 * CAPACITY
         assert ends.count(None) > 800
         assert ends[-20:] == [None] * 20
-        assert not sim.node("n1").kernel.overload.watching
+        assert not sim.node("n1").lowlevel.kernel.overload.watching
 
     in_cluster(scenario)
 

@@ -143,7 +143,7 @@ def test_a_refusal_never_hides_an_unknown_outcome(rule, errors, end):
     async def main():
         async with Simulation(nodes=1) as sim:
             try:
-                return await repeat(sim.node("n1").kernel, rule, 5, attempt)
+                return await repeat(sim.node("n1").lowlevel.kernel, rule, 5, attempt)
             except (quorate.QuorateError, KeyError) as error:
                 return type(error)
 

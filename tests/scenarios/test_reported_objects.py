@@ -58,7 +58,7 @@ def test_a_job_goes_on_with_its_next_time_after_a_long_pause_and_a_failover() ->
             await sim.run_for(210)  # more than 100 times
             assert runs == []
             node = sim.node(next(name for name in sim.names if name != owner))
-            resumed = node.runtime.clock.wall()
+            resumed = node.lowlevel.runtime.clock.wall()
             await node.jobs.resume("report")
             await sim.run_for(9)
             assert runs[0] > resumed

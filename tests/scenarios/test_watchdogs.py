@@ -160,7 +160,7 @@ def test_a_testimony_ends_no_session_but_that_which_it_is_about() -> None:
             await ready(sim)
 
             async def accepted(testimony: watchdog.Testimony) -> bool:
-                return await sim.start("n1", watchdog.testify(sim.node("n1").runtime, testimony))
+                return await sim.start("n1", watchdog.testify(sim.node("n1").lowlevel.runtime, testimony))
 
             old = last_words(sim.node("n4"))
             assert not await accepted(replace(old, cluster=bytes(16), limit_s=0.3))
@@ -191,7 +191,7 @@ def test_a_voter_that_is_behind_does_not_take_an_unknown_session_for_closed() ->
             sim.restart("n4")
             await sim.start("n4", (await sim.up("n4")).ready())
             testimony = replace(last_words(sim.node("n4")), voters=(sim.full(behind),), limit_s=0.3)
-            assert not await sim.start("n4", watchdog.testify(sim.node("n4").runtime, testimony))
+            assert not await sim.start("n4", watchdog.testify(sim.node("n4").lowlevel.runtime, testimony))
 
     simulate(main)
 

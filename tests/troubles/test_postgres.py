@@ -624,7 +624,7 @@ def test_a_reader_of_the_database_cannot_join(place, monkeypatch):
         async with place.node("log", place.url()) as node:
             stored = await place.admin.fetchval("SELECT convert_from(cookie, 'UTF8') FROM quorate_head")
             with pytest.raises(CookieMismatch):
-                await AdminClient(node.runtime, node.name, stored).connect()
+                await AdminClient(node.lowlevel.runtime, node.name, stored).connect()
         monkeypatch.delenv("QUORATE_COOKIE")
         with pytest.raises(CookieError, match="export QUORATE_COOKIE="):
             Node(store=place.url())

@@ -91,7 +91,7 @@ class Hostile(FaultInjector):
                 continue
             with contextlib.suppress(QuorateError):
                 if rng.chance(0.15) and self.sim.ready(other):
-                    node.kernel.send(
+                    node.lowlevel.kernel.send(
                         self.sim.node(other).singletons.lowlevel.parts.transport.pid, odd_message(rng)
                     )
                     self.evidence += 1

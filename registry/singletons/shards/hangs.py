@@ -33,7 +33,7 @@ class _Seen(NamedTuple):
 
 def look_for_hangs(node: ProcessNode, failures: Failures, look_s: float) -> None:
     """Call this every `look_s` seconds."""
-    lingering, now = node.kernel.task_cache.lingering, node.runtime.clock.monotonic()
+    lingering, now = node.lowlevel.kernel.task_cache.lingering, node.lowlevel.runtime.clock.monotonic()
     until = now + look_s * (UNHEARD_LOOKS + len(lingering) // AT_A_LOOK)
     for task in list(islice(lingering, AT_A_LOOK)):
         if seen := _look_at(failures, task, lingering.pop(task), now, until):

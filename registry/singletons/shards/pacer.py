@@ -39,9 +39,9 @@ class Pacer:
         self.now_s = 0.0
         self._session = session
         self._entities = entities
-        self._clock = node.runtime.clock
-        self._scheduler = node.kernel.scheduler
-        self._loop = node.kernel.loop
+        self._clock = node.lowlevel.runtime.clock
+        self._scheduler = node.lowlevel.kernel.scheduler
+        self._loop = node.lowlevel.kernel.loop
         self._queue: deque[asyncio.Future[None]] = deque()
         self._turn_s = 0.0  # computed in this turn of the loop
         self._turn_steps = 0

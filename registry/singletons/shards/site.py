@@ -90,9 +90,9 @@ class Site:
         states: StateStore | None,
     ) -> None:
         self.node = node
-        self.kernel = node.kernel
-        self.codec = node.kernel.codec
-        self.clock = node.runtime.clock
+        self.kernel = node.lowlevel.kernel
+        self.codec = node.lowlevel.kernel.codec
+        self.clock = node.lowlevel.runtime.clock
         self.now = self.clock.monotonic
         self.store = store
         self.directory = directory
@@ -125,7 +125,7 @@ class Site:
             store,
             self.groups,
             self.clock,
-            node.kernel.scheduler.overtime,
+            node.lowlevel.kernel.scheduler.overtime,
             transport.task,
             states,
             partial(report_removal, node),
@@ -137,9 +137,9 @@ class Site:
         self._gate_of: tuple[int, Callable[[], bool | Pause]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
         if (timing := timing_with_grace(store)) is not None and isinstance(store.session, NodeSession):
-            node.kernel.may_pause = True
+            node.lowlevel.kernel.may_pause = True
             store.session.subscribe_pauses(self._pause_changed)
-            CallTime(node.kernel, store.session, timing.session_ttl_s * (1 - timing.drift))
+            CallTime(node.lowlevel.kernel, store.session, timing.session_ttl_s * (1 - timing.drift))
 
     def _pause_changed(self, session: int, paused: bool) -> None:
         """Commands, queued threads and work on pools have no gate. The child processes of `def` functions have guards."""
@@ -185,7 +185,7 @@ class Site:
 
     def skips(self, kind: type) -> bool:
         """Whether this is a plain `def` function that development mode leaves out, for lack of child processes."""
-        runtime = self.node.runtime
+        runtime = self.node.lowlevel.runtime
         if runtime.has_children or not isinstance(runtime.clock, DebugClock):
             return False
         return blocking_function(kind) is not None

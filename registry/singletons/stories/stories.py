@@ -47,7 +47,7 @@ class Stories:
         self.watched: dict[Address, _Watch] = {}
         self._node, self._set_listener = node, listen
         self._shards = shards
-        self._clock: Clock = node.runtime.clock
+        self._clock: Clock = node.lowlevel.runtime.clock
         self._story_of: Callable[[Address], Story | None] = self._watched_story
         self._narrators: dict[object, Narrator] = {}  # by the `Dependents` of their objects
 
@@ -62,22 +62,22 @@ class Stories:
             from .story import Story
 
             watch = self.watched[address] = _Watch(
-                Story(LINES_LIMIT, LINES_PER_S), self._node.kernel.new_id(), 0.0
+                Story(LINES_LIMIT, LINES_PER_S), self._node.lowlevel.kernel.new_id(), 0.0
             )
-            self._node.kernel.listener = self
+            self._node.lowlevel.kernel.listener = self
             self._set_listener(self)
             if (one := self._running(address)) is not None and self._story_of == self._watched_story:
                 self._join(one)
         watch.until = self._clock.monotonic() + WATCH_S
         watch.story.tell_gap(self._clock.wall(), self._node.name)
-        identity = [self._node.creation, watch.number]
+        identity = [self._node.lowlevel.creation, watch.number]
         lines = watch.story.after(cursor[2] if list(cursor[:2]) == identity else 0)
         return [*identity, watch.story.count], lines
 
     def record(self, clock: Clock, story_of: "Callable[[Address], Story | None]") -> None:
         """From now on, tell the stories of all objects by this clock, and to nobody else. It is for simulations."""
         self._clock, self._story_of = clock, story_of
-        self._node.kernel.listener = self
+        self._node.lowlevel.kernel.listener = self
         self._set_listener(self)
         for shard in self._shards.values():
             for one in shard.active.values():
@@ -95,7 +95,7 @@ class Stories:
                     self._listen(one, None)
                     silence(one.control.cell)
                 if not self.watched:
-                    self._node.kernel.listener = None
+                    self._node.lowlevel.kernel.listener = None
                     self._set_listener(None)
                     self._narrators.clear()
 

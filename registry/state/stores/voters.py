@@ -122,14 +122,14 @@ class Replicas:
 
     def _best_first(self) -> list[str]:
         node = self.node
-        now = node.runtime.clock.monotonic()
+        now = node.lowlevel.runtime.clock.monotonic()
         self._silent = {name: until for name, until in self._silent.items() if now < until}
         return sorted(
             self.keepers(), key=lambda n: (n in self._silent, n != node.name, not node.is_linked(n))
         )
 
     def _ask_last(self, name: str) -> None:
-        self._silent[name] = self.node.runtime.clock.monotonic() + SILENT_S
+        self._silent[name] = self.node.lowlevel.runtime.clock.monotonic() + SILENT_S
 
     def _none_current(self) -> OSError:
         return OSError(
@@ -139,7 +139,9 @@ class Replicas:
     async def _ask(self, name: str, service: str, *args: object) -> Any:
         """The reply, or None. It is empty if the node lacks the service: it has no replica, or is too old."""
         try:
-            return await self.node.kernel.call(node_itself(name), service, (self.cluster(), *args), {}, ASK_S)
+            return await self.node.lowlevel.kernel.call(
+                node_itself(name), service, (self.cluster(), *args), {}, ASK_S
+            )
         except NoProcess:
             return ()
         except QuorateError:
@@ -155,8 +157,8 @@ class VoterStates:
         self._replicas = replicas
         self._database = database
         self._node, self._store = replicas.node, replicas.store
-        self._clock = replicas.node.runtime.clock
-        self._tasks = BackgroundTasks(replicas.node.kernel.loop)
+        self._clock = replicas.node.lowlevel.runtime.clock
+        self._tasks = BackgroundTasks(replicas.node.lowlevel.kernel.loop)
         self._groups = TxnGroups(self._store, self._clock)
         self._progress = Progress(0, False)  # of this node's replica
         self._problem = ""  # of the last attempt to keep it up
@@ -165,10 +167,12 @@ class VoterStates:
         self._checked_pages = 0
         self._journal_bytes, self._measured_at = 0, -inf
         if database is not None:
-            self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
-            self._node.kernel.services[_PAGE] = partial(self._serve, database, replica.read_page)
-            self._node.kernel.services[_KEYS] = partial(self._serve, database, replica.read_keys)
-            self._node.kernel.services[_TAIL] = partial(self._serve, database, tail.read)
+            self._node.lowlevel.kernel.services[_PROGRESS] = partial(
+                self._serve, database, replica.read_progress
+            )
+            self._node.lowlevel.kernel.services[_PAGE] = partial(self._serve, database, replica.read_page)
+            self._node.lowlevel.kernel.services[_KEYS] = partial(self._serve, database, replica.read_keys)
+            self._node.lowlevel.kernel.services[_TAIL] = partial(self._serve, database, tail.read)
             self._tasks.start(self._keep_up(database))
             self._tasks.start(self._keep_tail_short(database))
             self._tasks.start(self._keep_trimming())
@@ -256,7 +260,7 @@ class VoterStates:
 
     async def close(self) -> None:
         for service in (_PROGRESS, _PAGE, _KEYS, _TAIL):
-            self._node.kernel.services.pop(service, None)
+            self._node.lowlevel.kernel.services.pop(service, None)
         await self._tasks.close()
         if self._database is not None:
             with suppress(TimeoutError):  # its disk may hang

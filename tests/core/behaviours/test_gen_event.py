@@ -95,7 +95,7 @@ def test_plain_messages_downs_and_exits_come_to_every_handler(play: Play) -> Non
         ref = await node.start(Numbers)
         events = Events(ref)
         one, two = await events.add_as("one", Keeper), await events.add_as("two", Keeper)
-        down = Down(node.watch(Pid(node.name, node.creation, 99), print), node.pid, "by hand")
+        down = Down(node.watch(Pid(node.name, node.lowlevel.creation, 99), print), node.pid, "by hand")
         ref.send("message")
         ref.send(down)
         assert await one.call(Keeper.all) == ["message", down]
@@ -109,7 +109,7 @@ def test_an_own_method_of_a_manager_can_be_called(play: Play) -> None:
         ref = a.ref((await b.start(Numbers)).pid, Numbers)
         assert await ref.call(Numbers.hello) == "hello"
         with pytest.raises(NotCallable):
-            await b.kernel.call(ref.pid, "install", (Keeper,), {}, 1.0)
+            await b.lowlevel.kernel.call(ref.pid, "install", (Keeper,), {}, 1.0)
 
     play.two(main)
 

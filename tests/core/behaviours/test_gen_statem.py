@@ -82,7 +82,7 @@ def test_a_postponed_cast_and_a_plain_message_wait_too(play: Play) -> None:
         ref = a.ref((await b.start(Patient)).pid, Patient)
         ref.cast(Door.walk_through, "cast")
         ref.send(None)
-        await ref.call(Patient.watch, Pid(b.name, b.creation, 99))
+        await ref.call(Patient.watch, Pid(b.name, b.lowlevel.creation, 99))
         await world.settle()
         a.exit(ref.pid, "please")
         ref.send("message")
@@ -388,7 +388,7 @@ def test_named_timeouts_are_replaced_updated_and_cancelled_by_their_names(play: 
         await ref.call(Timed.cancel, "b")
         await world.clock.pass_time(5.0)
         assert len(await ref.call(Timed.seen)) == 3
-        cell: Any = node.kernel.find(ref.pid)
+        cell: Any = node.lowlevel.kernel.find(ref.pid)
         assert not cell._timers  # fired timers are removed
 
     play.one(main)

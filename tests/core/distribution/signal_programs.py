@@ -284,7 +284,7 @@ class Player:
         )
 
     def mailbox(self, who: int) -> tuple[Item, ...]:
-        cell = self.stage.nodes[self.homes[who]].kernel.cells[self.pids[who].serial]
+        cell = self.stage.nodes[self.homes[who]].lowlevel.kernel.cells[self.pids[who].serial]
         return tuple(map(self.plain, cell.mailbox or ()))
 
     def plain(self, value: Any) -> Any:

@@ -105,7 +105,7 @@ def test_a_call_does_not_overtake_a_reply(play: Play, method: str, queue_is_ahea
         world.resume(a, b)
         await call
         assert stage.notes == [method, 1]
-        assert not b.kernel.deadlines.waking
+        assert not b.lowlevel.kernel.deadlines.waking
 
     play.two(main)
 

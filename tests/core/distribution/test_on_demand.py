@@ -28,7 +28,9 @@ def test_all_signals_wait_for_the_link_and_keep_their_order(play: Play) -> None:
         a.send(there, 1)
         a.send(RemoteName(b.name, "list"), 2)
         a.send(there, 3)
-        call = a.kernel.loop.create_task(Ref(a.kernel, counter.pid).call(Counter.incr, by=5))
+        call = a.lowlevel.kernel.loop.create_task(
+            Ref(a.lowlevel.kernel, counter.pid).call(Counter.incr, by=5)
+        )
         downs: list[Down] = []
         a.watch(counter.pid, downs.append)
         await world.settle()
@@ -56,7 +58,7 @@ def test_without_a_link_everything_that_waits_gets_noconnection(play: Play) -> N
             here.append((await self.receive()).reason)
 
         a.spawn(linked)
-        call = a.kernel.loop.create_task(Ref(a.kernel, counter.pid).call(Counter.incr))
+        call = a.lowlevel.kernel.loop.create_task(Ref(a.lowlevel.kernel, counter.pid).call(Counter.incr))
         await world.settle()
         assert here == []
         world.refuse(a, b)
@@ -74,7 +76,7 @@ def test_signals_for_an_earlier_start_of_the_node_find_out_that_it_is_over(play:
         here: list[Any] = []
         heard: list[Any] = []
         now = b.spawn(collect, heard)
-        before = Pid(b.name, b.creation - 1, now.serial)
+        before = Pid(b.name, b.lowlevel.creation - 1, now.serial)
         world.on_demand = True
         a.spawn(watch, here, before)
 
@@ -84,12 +86,12 @@ def test_signals_for_an_earlier_start_of_the_node_find_out_that_it_is_over(play:
             here.append(await self.receive())
 
         a.spawn(linked)
-        call = a.kernel.loop.create_task(Ref[Counter](a.kernel, before).call(Counter.incr))
+        call = a.lowlevel.kernel.loop.create_task(Ref[Counter](a.lowlevel.kernel, before).call(Counter.incr))
         await world.settle()
         a.send(before, "too late")
         a.send(now, "in time")
         await world.settle()
-        assert a._remote.peers[b.name].creation == b.creation
+        assert a._remote.peers[b.name].creation == b.lowlevel.creation
         world.join(a, b)
         await world.settle()
         assert [one.reason for one in here if isinstance(one, Down | ExitSignal)] == ["noproc"] * 2
@@ -104,7 +106,7 @@ def test_a_node_that_was_not_expected_to_be_restarted_is_noticed_with_the_link(p
     async def main(a: ProcessNode, world: World) -> None:
         b = await world.node(B, creation=2, exports=a.exports)
         here: list[Any] = []
-        there = Pid(b.name, b.creation - 1, b.spawn(trap, []).serial)
+        there = Pid(b.name, b.lowlevel.creation - 1, b.spawn(trap, []).serial)
         world.on_demand = True
 
         async def linked(self: Process) -> None:

@@ -17,11 +17,11 @@ def test_the_hybrid_clock_follows_a_sender_unless_that_is_far_ahead(ahead_s: flo
         async with Simulation(seed=1, nodes=2, exports=[Echo]) as sim:
             here, there = sim.node("n1"), sim.node("n2")
             ref = await here.start_on(there.name, Echo)
-            sim.jump("n1", ahead_s + there.runtime.clock.wall() - here.runtime.clock.wall())
+            sim.jump("n1", ahead_s + there.lowlevel.runtime.clock.wall() - here.lowlevel.runtime.clock.wall())
             first, sent = here.hybrid_time(), here.hybrid_time()
             await ref.call(Echo.echo)
             assert (there.hybrid_time() > sent > first) is follows
-            assert abs((sent >> 16) / 1000 - here.runtime.clock.wall()) < 0.1
+            assert abs((sent >> 16) / 1000 - here.lowlevel.runtime.clock.wall()) < 0.1
             sim.jump("n1", -7200)
             assert here.hybrid_time() > sent
 

@@ -86,7 +86,7 @@ def test_the_record_of_a_crash_says_who_crashed_why_and_in_which_state(
 
         ref = await node.start(Counter, start=3)
         other = node.spawn(friend)
-        node.kernel.names.register(node.kernel.cells[ref.pid.serial], "clerk")
+        node.lowlevel.kernel.names.register(node.lowlevel.kernel.cells[ref.pid.serial], "clerk")
         await turns()
         with pytest.raises(RemoteError):
             await ref.call(method, "on purpose")
@@ -328,7 +328,7 @@ def test_a_thousand_crashes_are_a_thousand_reports_and_the_node_goes_on(
         for ref in refs:
             ref.cast(Counter.fail, "all at once")
         await asyncio.gather(*(node.down(ref.pid) for ref in refs))
-        assert node.kernel.crashes == 1000
+        assert node.lowlevel.kernel.crashes == 1000
         assert {facts(record)["pid"] for record in caplog.records} == {ref.pid for ref in refs}
         ref = await node.start(Counter)
         assert await ref.call(Counter.incr) == 1

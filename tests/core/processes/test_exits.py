@@ -218,7 +218,7 @@ def test_a_reason_that_cannot_travel_goes_as_text(play: Play) -> None:
 
 def test_an_exit_signal_to_nobody_does_nothing(anywhere: Play) -> None:
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
-        a.exit(Pid(b.name, b.creation, 99), "kill")
+        a.exit(Pid(b.name, b.lowlevel.creation, 99), "kill")
         a.exit(Pid("nobody@127.0.0.1:1", 1, 1), "kill")
         await world.settle()
 
@@ -304,7 +304,7 @@ def test_there_is_one_link_per_pair_however_often_it_is_made(anywhere: Play) -> 
 def test_linking_to_a_dead_process_gives_noproc(anywhere: Play) -> None:
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
         seen: list[Any] = []
-        dead = Pid(b.name, b.creation, 99)
+        dead = Pid(b.name, b.lowlevel.creation, 99)
         a.spawn(trap, seen, dead)
         plain = a.spawn(linked, dead)
         reasons = Reasons((a, plain))
@@ -508,7 +508,7 @@ def test_each_monitor_stacks_and_yields_exactly_one_down(anywhere: Play) -> None
 def test_monitoring_a_dead_process_yields_noproc(anywhere: Play) -> None:
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
         seen: list[Any] = []
-        dead = Pid(b.name, b.creation, 99)
+        dead = Pid(b.name, b.lowlevel.creation, 99)
         a.spawn(watch, seen, dead)
         await world.settle()
         assert [(down.pid, down.reason) for down in seen] == [(dead, "noproc")]
@@ -551,7 +551,7 @@ def test_a_down_that_is_on_its_way_is_not_heard_after_demonitor(anywhere: Play) 
             self.demonitor(self.monitor(dead))
             await wait(self)
 
-        for dead in (Pid(b.name, b.creation, 99), Pid("nobody@127.0.0.1:1", 1, 1)):
+        for dead in (Pid(b.name, b.lowlevel.creation, 99), Pid("nobody@127.0.0.1:1", 1, 1)):
             pid = a.spawn(body, dead)
             await world.settle()
             info = a.process_info(pid)
@@ -657,7 +657,7 @@ def test_plain_code_can_watch_a_process_and_change_its_mind(anywhere: Play) -> N
         target = b.spawn(end, "gone")
         wanted: MonitorRef = a.watch(target, downs.append)
         a.unwatch(a.watch(target, downs.append))
-        a.unwatch(a.watch(Pid(b.name, b.creation, 99), downs.append))
+        a.unwatch(a.watch(Pid(b.name, b.lowlevel.creation, 99), downs.append))
         await world.settle()
         a.send(target, "end")
         await world.settle()
@@ -728,10 +728,10 @@ def test_what_is_no_pid_cannot_be_watched_and_what_is_no_text_is_no_name(play: P
     async def main(node: ProcessNode, world: World) -> None:
         with pytest.raises(TypeError, match="is not a pid"):
             node.watch("a name", print)  # type: ignore[arg-type]
-        cell = node.kernel.find((await node.start(Quiet)).pid)
+        cell = node.lowlevel.kernel.find((await node.start(Quiet)).pid)
         assert cell is not None
         with pytest.raises(ValueError, match="must be a non-empty string, not 5"):
-            node.kernel.names.register(cell, 5)  # type: ignore[arg-type]
+            node.lowlevel.kernel.names.register(cell, 5)  # type: ignore[arg-type]
 
     play.one(main)
 

@@ -31,7 +31,9 @@ async def stopped_with_its_tasks(node: ProcessNode) -> None:
     def begin(server: GenServer) -> None:
         asyncio.create_task(asyncio.sleep(1000))  # noqa: RUF006 -- the process keeps it
 
-    _, control = contextvars.Context().run(start_held, node.kernel, GenServer, lambda: True, lambda: 1.0)
+    _, control = contextvars.Context().run(
+        start_held, node.lowlevel.kernel, GenServer, lambda: True, lambda: 1.0
+    )
     control.release()
     await control.run(begin)
     node.exit(control.pid, "shutdown")

@@ -83,10 +83,10 @@ def test_a_message_to_nobody_is_dropped_silently(anywhere: Play) -> None:
         gone = b.spawn(collect, [], 0)
         await world.settle()
         a.send(gone, "hello")
-        a.send(Pid(b.name, b.creation, 4711), "hello")
+        a.send(Pid(b.name, b.lowlevel.creation, 4711), "hello")
         a.send("no such name", "hello")
         a.send(RemoteName(b.name, "no such name"), "hello")
-        a.send(Alias(b.name, b.creation, 99), "hello")
+        a.send(Alias(b.name, b.lowlevel.creation, 99), "hello")
         a.send(Pid("nobody@127.0.0.1:1", 1, 1), "hello")
         await world.settle()
 
@@ -349,7 +349,7 @@ def test_an_alias_ends_with_its_process(play: Play) -> None:
             aliases.append(self.alias())
 
         await node.down(node.spawn(body))
-        assert not node.kernel.names.has_alias(aliases[0])
+        assert not node.lowlevel.kernel.names.has_alias(aliases[0])
 
     play.one(main)
 
@@ -482,7 +482,7 @@ def test_process_info_tells_what_a_process_does(play: Play) -> None:
         assert watched is not None
         assert (watched.monitored_by, watched.links, watched.kind) == (1, (second,), "collect")
         assert node.processes() == [first, second]
-        assert node.process_info(Pid(node.name, node.creation, 99)) is None
+        assert node.process_info(Pid(node.name, node.lowlevel.creation, 99)) is None
 
     play.one(main)
 

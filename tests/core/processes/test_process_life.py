@@ -381,7 +381,7 @@ def test_two_hundred_crashes_in_a_row_leave_nothing_behind(play: Play) -> None:
             await node.down(node.spawn(crash))
         await turns()
         assert node.processes() == []
-        assert node.kernel.crashes == 200
+        assert node.lowlevel.kernel.crashes == 200
 
     play.one(main)
 

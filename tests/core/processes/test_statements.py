@@ -88,7 +88,7 @@ class InMemory(Stage):
     async def restart_b(self) -> None:
         await self.cut()
         await self.b.close()
-        self.b = await self.world.node(B, creation=self.b.creation + 1, exports=self.a.exports)
+        self.b = await self.world.node(B, creation=self.b.lowlevel.creation + 1, exports=self.a.exports)
         await self.join()
 
 
@@ -547,7 +547,7 @@ def test_a_call_that_timed_out_leaves_nothing_behind_its_late_reply_is_dropped(a
         pid = stage.a.spawn(caller)
         await stage.pass_time(2.0)
         assert seen == ["timed out"]
-        stage.b.kernel.cells[ref.pid.serial].server.release.set()  # type: ignore[attr-defined]  # it answers
+        stage.b.lowlevel.kernel.cells[ref.pid.serial].server.release.set()  # type: ignore[attr-defined]  # it answers
         await stage.settle()
         info = stage.a.process_info(pid)
         assert info is not None
@@ -635,7 +635,7 @@ def test_a_pid_is_shown_as_erlang_does_on_its_own_node_and_elsewhere(apart: Thea
         pid = stage.b.spawn(wait)
         await stage.settle()
         assert stage.b.show(pid) == f"<0.{pid.serial}.0>"
-        assert stage.a.show(pid) == f"<{stage.b.name}/{stage.b.creation}.{pid.serial}>"
+        assert stage.a.show(pid) == f"<{stage.b.name}/{stage.b.lowlevel.creation}.{pid.serial}>"
 
     apart.play(act)
 
@@ -749,7 +749,7 @@ def test_an_idle_process_has_no_task_no_queue_and_no_timer(at_home: Theatre) -> 
         new = asyncio.all_tasks() - before  # the node may have started processes of its own
         assert [task for task in new if isinstance(task.get_coro(), TaskDriver)] == []
         for ref in refs:
-            cell: Any = stage.a.kernel.cells[ref.pid.serial]
+            cell: Any = stage.a.lowlevel.kernel.cells[ref.pid.serial]
             assert (cell.mailbox, cell.urgent, cell.driver, cell.optional) == (None, None, None, None)
             assert (cell.links, cell.monitored_by, cell.monitors, cell.deadline) == (None, None, None, None)
 

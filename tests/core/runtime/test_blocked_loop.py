@@ -271,8 +271,8 @@ def test_on_the_real_runtime_a_report_ends_where_the_library_begins(
 ) -> None:
     class Sleeper(GenServer):
         def block(self, node: ProcessNode) -> None:
-            watch, began = node.kernel.scheduler.monitor, node.runtime.clock.monotonic()
-            while watch.stack_since(began) is None or node.runtime.clock.monotonic() - began < 0.3:
+            watch, began = node.lowlevel.kernel.scheduler.monitor, node.lowlevel.runtime.clock.monotonic()
+            while watch.stack_since(began) is None or node.lowlevel.runtime.clock.monotonic() - began < 0.3:
                 time.sleep(0.001)
 
     async def main() -> None:
@@ -405,7 +405,7 @@ def test_a_turn_of_many_is_not_what_one_of_them_took() -> None:
             creation=1,
             config=ProcessConfig(slow_s=0.5),
         ) as node:
-            scheduler, before = node.kernel.scheduler, clock.monotonic()
+            scheduler, before = node.lowlevel.kernel.scheduler, clock.monotonic()
             clock.skip(10.0)
             (await node.start(Calm)).cast(Calm.rest)
             await turns()  # one of them is the scheduler's

@@ -195,7 +195,7 @@ def test_a_time_that_is_no_number_is_refused_wherever_it_is_given() -> None:
                 refused()
         with pytest.raises(ValueError, match="nan"):
             await node.sys.get_state(ref, timeout_s=nan)
-        assert node.kernel.deadlines._waiting == {}
+        assert node.lowlevel.kernel.deadlines._waiting == {}
         await node.down(pid)
         assert len(errors) == 2
         await world.close()

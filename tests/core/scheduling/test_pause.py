@@ -96,7 +96,9 @@ class Worker(GenServer):
 
 def start(node: ProcessNode, kind: type[S]) -> tuple[S, Ref[S], Lease, ProcessControl]:
     lease = Lease()
-    server, control = contextvars.Context().run(start_held, node.kernel, kind, lease.check, lease.lasts_s)
+    server, control = contextvars.Context().run(
+        start_held, node.lowlevel.kernel, kind, lease.check, lease.lasts_s
+    )
     control.release()
     return server, node.ref(control.pid, kind), lease, control
 
@@ -174,7 +176,7 @@ def test_an_exit_does_not_wait_for_the_pause(play: Play, method: Any, how: str) 
             await node.close()
         await turns(10)
         assert worker.log == [GeneratorExit]
-        assert not node.kernel.cells
+        assert not node.lowlevel.kernel.cells
         assert all(task.done() for task in worker.tasks)
 
     play.one(main)
@@ -294,8 +296,8 @@ def test_a_plain_process_can_get_a_gate_later(play: Play, kind: str, end: str) -
             ref.cast(getattr(Plain, kind))
             pid = ref.pid
         await turns(10)
-        cell = node.kernel.cells[pid.serial]
-        cell.set_gate(Gate(lease.check, node.kernel, pid))
+        cell = node.lowlevel.kernel.cells[pid.serial]
+        cell.set_gate(Gate(lease.check, node.lowlevel.kernel, pid))
         lease.lapse()
         go.set()
         await turns(10)

@@ -30,7 +30,7 @@ def test_each_second_counts_once_for_the_process_that_ran_and_a_slow_one_is_stil
         runtime = Runtime(cast("Network", None), clock, SeededEntropy())
         async with ProcessNode(A, runtime=runtime, creation=1, config=ProcessConfig(slow_s=1.0)) as node:
             boss, helper = await node.start(Worker, clock), await node.start(Worker, clock)
-            scheduler = node.kernel.scheduler
+            scheduler = node.lowlevel.kernel.scheduler
             monitor, profile = scheduler.monitor, scheduler.start_profile()
             boss.cast(Worker.delegate, helper)
             await turns()

@@ -116,7 +116,7 @@ class Server(GenServer):
 
 
 def server_of(node: ProcessNode, ref: Ref[Server]) -> Server:
-    server: Server = node.kernel.cells[ref.pid.serial].server  # type: ignore[attr-defined]
+    server: Server = node.lowlevel.kernel.cells[ref.pid.serial].server  # type: ignore[attr-defined]
     return server
 
 

@@ -131,7 +131,7 @@ class Bench:
 
     def start(self, place, lease, work):
         _, control = contextvars.Context().run(
-            start_held, self.node.kernel, Owner, lease.is_valid, lease.lasts_s
+            start_held, self.node.lowlevel.kernel, Owner, lease.is_valid, lease.lasts_s
         )
         control.release()
         self.node.ref(control.pid, Owner).cast(place, work)

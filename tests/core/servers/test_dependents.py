@@ -116,7 +116,7 @@ def held(
     gate: Callable[[], bool] = lambda: True,
     lasts_s: Callable[[], float] = lambda: math.inf,
 ) -> ProcessControl:
-    _, control = contextvars.Context().run(start_held, node.kernel, GenServer, gate, lasts_s)
+    _, control = contextvars.Context().run(start_held, node.lowlevel.kernel, GenServer, gate, lasts_s)
     control.release()
     return control
 
@@ -149,7 +149,7 @@ def test_all_that_a_process_started_ends_with_it(play: Play, start: Start) -> No
     async def main(node: ProcessNode, world: World) -> None:
         control, ticks = held(node), Ticks()
         await started(control, node, start, ticks)
-        node.kernel.stop_process(control.pid, "shutdown")
+        node.lowlevel.kernel.stop_process(control.pid, "shutdown")
         assert control.dependents is not None
         await control.dependents.ended()
         lines = ticks.lines
@@ -289,7 +289,7 @@ def test_what_is_created_in_a_context_of_its_own_belongs_to_nobody(play: Play) -
         )
         await turns()
         assert not control.dependents
-        node.kernel.stop_process(control.pid, "shutdown")
+        node.lowlevel.kernel.stop_process(control.pid, "shutdown")
         lines = ticks.lines
         await turns()
         assert ticks.lines > lines
@@ -366,7 +366,7 @@ def test_a_callback_of_the_program_does_not_run_as_the_process_whose_exit_it_hea
             await turns(3)
             done.append("restarted")
 
-        _, control = start_held(node.kernel, GenServer, lambda: True, lambda: 1.0)
+        _, control = start_held(node.lowlevel.kernel, GenServer, lambda: True, lambda: 1.0)
         control.release()
         node.watch(control.pid, lambda down: tasks.append(asyncio.create_task(restart())))
         await turns()
@@ -379,7 +379,7 @@ def test_a_callback_of_the_program_does_not_run_as_the_process_whose_exit_it_hea
 
 def test_a_gate_that_was_taken_off_and_set_again_is_as_strict_as_before(play: Play) -> None:
     async def main(node: ProcessNode, world: World) -> None:
-        _, control = start_held(node.kernel, GenServer, lambda: True, lambda: 0.0)
+        _, control = start_held(node.lowlevel.kernel, GenServer, lambda: True, lambda: 0.0)
         control.set_gate(None)
         assert not control.replaceable()
         control.set_gate(lambda: False)
@@ -401,7 +401,7 @@ def test_nor_does_a_callback_for_nodes_run_as_the_process_that_has_closed_the_li
             await turns(3)
             done.append("noted")
 
-        _, control = start_held(a.kernel, Cutter, lambda: True, lambda: 1.0)
+        _, control = start_held(a.lowlevel.kernel, Cutter, lambda: True, lambda: 1.0)
         control.release()
         a.on_nodes(lambda news: tasks.append(asyncio.create_task(note())))
         await a.call(control.pid, Cutter.cut)

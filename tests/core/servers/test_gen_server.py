@@ -106,8 +106,8 @@ def test_a_call_can_be_made_by_name_here_and_elsewhere(anywhere: Play) -> None:
 def test_a_call_of_a_dead_process_raises_no_process(anywhere: Play) -> None:
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
         with pytest.raises(NoProcess):
-            await a.call(Pid(b.name, b.creation, 99), Counter.value)
-        a.ref(Pid(b.name, b.creation, 99), Counter).cast(Counter.incr)
+            await a.call(Pid(b.name, b.lowlevel.creation, 99), Counter.value)
+        a.ref(Pid(b.name, b.lowlevel.creation, 99), Counter).cast(Counter.incr)
 
     anywhere.two(main)
 
@@ -173,7 +173,7 @@ def test_only_public_methods_of_the_class_can_be_called(anywhere: Play) -> None:
         ]
         for name in refused:
             with pytest.raises(NotCallable):
-                await a.kernel.call(ref.pid, name, (), {}, 5.0)
+                await a.lowlevel.kernel.call(ref.pid, name, (), {}, 5.0)
         assert b.process_info(ref.pid) is not None
 
     anywhere.two(main)
@@ -206,7 +206,7 @@ def test_arguments_that_do_not_fit_harm_nobody(anywhere: Play) -> None:
         for method in ("incr", "slowly"):
             for args, kwargs in (((1, 2), {}), ((), {"wrong": 1}), ((1,), {"by": 2})):
                 with pytest.raises(NotCallable, match="nothing happened"):
-                    await a.kernel.call(ref.pid, method, args, kwargs, 5.0)
+                    await a.lowlevel.kernel.call(ref.pid, method, args, kwargs, 5.0)
         assert await ref.call(Counter.value) == 0
 
     anywhere.two(main)
@@ -338,7 +338,7 @@ def test_a_call_that_timed_out_leaves_nothing_behind(anywhere: Play) -> None:
 
         pid = a.spawn(caller)
         await world.clock.pass_time(2.0)
-        assert len(a.kernel.deadlines) == 0
+        assert len(a.lowlevel.kernel.deadlines) == 0
         assert a.pending_calls() == 0
         server[0].release.set()
         await world.settle()
@@ -357,10 +357,10 @@ def test_a_call_that_its_caller_cancels_leaves_nothing_behind(anywhere: Play) ->
         ref = await there(a, b)
         call = asyncio.create_task(ref.call(Counter.hang))
         await world.settle()
-        assert len(a.kernel.deadlines) == 1
+        assert len(a.lowlevel.kernel.deadlines) == 1
         call.cancel()
         await turns()
-        assert len(a.kernel.deadlines) == 0
+        assert len(a.lowlevel.kernel.deadlines) == 0
         assert a.pending_calls() == 0
 
     anywhere.two(main)
@@ -379,7 +379,7 @@ def test_a_server_that_ends_while_it_calls_leaves_no_call_behind(anywhere: Play)
         a.exit(asking.pid, "kill")
         await world.settle()
         assert a.process_info(asking.pid) is None
-        assert len(a.kernel.deadlines) == 0
+        assert len(a.lowlevel.kernel.deadlines) == 0
         assert a.pending_calls() == 0
 
     anywhere.two(main)
@@ -412,7 +412,7 @@ def test_timeouts_of_a_thousand_lengths_leave_few_timers_behind_and_each_is_kept
         for index in range(1000):
             await ref.within(100 + index / 7).call(Counter.slowly)
         assert len([timer for _, _, timer in world.clock._timers if not timer.cancelled]) < 100
-        assert len(node.kernel.deadlines._waiting) < 100
+        assert len(node.lowlevel.kernel.deadlines._waiting) < 100
         for length_s in (1.0, 2.0, 1.0):  # a timeout that is used, dropped and used again
             call = asyncio.create_task(other.within(length_s).call(Counter.hang))
             await world.clock.pass_time(length_s + 0.01)
@@ -452,7 +452,7 @@ def test_an_idle_server_has_no_task_no_queue_and_no_timer(play: Play) -> None:
         await ref.call(Counter.incr)
         await ref.call(Counter.slowly)
         await world.clock.pass_time(KEPT_S)  # a server keeps its task for this long
-        cell = node.kernel.find(ref.pid)
+        cell = node.lowlevel.kernel.find(ref.pid)
         assert cell is not None
         assert asyncio.all_tasks() == before
         assert (cell.mailbox, cell.driver, cell.scheduled, cell.deadline) == (None, None, False, None)

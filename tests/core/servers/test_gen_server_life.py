@@ -72,7 +72,7 @@ def test_hooks_may_be_coroutines(play: Play) -> None:
 
     async def main(node: ProcessNode, world: World) -> None:
         ref = await node.start(Slow)
-        dead = Pid(node.name, node.creation, 99)
+        dead = Pid(node.name, node.lowlevel.creation, 99)
         ref.send(1)
         ref.send(Down(node.watch(dead, print), dead, "by hand"))
         ref.send(2)
@@ -313,7 +313,7 @@ def test_what_a_server_held_is_free_when_it_has_ended(play: Play, end: str) -> N
     async def main(node: ProcessNode, world: World) -> None:
         ref = await node.start(Rich)
         assert await ref.call(Rich.count) == 1
-        server: Any = node.kernel.cells[ref.pid.serial].server  # type: ignore[attr-defined]
+        server: Any = node.lowlevel.kernel.cells[ref.pid.serial].server  # type: ignore[attr-defined]
         treasure = weakref.ref(server.treasure)
         del server
         gc.disable()
@@ -602,7 +602,7 @@ def test_who_calls_a_server_whose_end_takes_too_long_is_told_at_its_deadline(pla
         ref = await node.start(Closing, asyncio.Event(), log)
         calling = asyncio.ensure_future(ref.within(None).call(Closing.crash))
         await world.settle()
-        await world.clock.pass_time(node.kernel.config.exit_deadline_s)
+        await world.clock.pass_time(node.lowlevel.kernel.config.exit_deadline_s)
         with pytest.raises(RemoteError, match="spoilt"):
             await calling
         assert log == []

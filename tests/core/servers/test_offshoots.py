@@ -221,7 +221,7 @@ def test_a_task_and_terminate_can_still_stop_their_commands_themselves(real):
         await plain.run(lambda _: begin(work(ready)))
         await ready.wait()
         await plain.dependents.ended()
-        _, control = contextvars.Context().run(start_held, node.kernel, Server, lambda: True)
+        _, control = contextvars.Context().run(start_held, node.lowlevel.kernel, Server, lambda: True)
         await control.run(Server.open)
         await control.dependents.ended()
         await control.terminate("moved")
@@ -237,7 +237,7 @@ def test_a_command_that_terminate_has_left_is_ended(real, watch):
 
     async def main(node, world):
         one = watch()
-        _, control = contextvars.Context().run(start_held, node.kernel, Server, lambda: True)
+        _, control = contextvars.Context().run(start_held, node.lowlevel.kernel, Server, lambda: True)
         await control.run(lambda _: begin(by_shell(FAMILIES["child"].format(one.path))))
         await one.started()
         await control.dependents.ended()
@@ -377,7 +377,7 @@ def test_a_pause_kills_the_commands_and_their_owner_sees_that_afterwards(real, w
         await control.run(lambda _: begin(way(STUBBORN.format(one.path))))
         await one.started()
         lease.lapse()
-        for dependents in node.kernel.ungated_work:
+        for dependents in node.lowlevel.kernel.ungated_work:
             dependents.meet_pause()
         while not caplog.messages:  # noqa: ASYNC110 -- the log has no events
             await asyncio.sleep(0.002)
@@ -420,7 +420,7 @@ def test_a_thread_starts_no_command_during_a_pause(real):
 def test_a_queued_call_waits_for_the_end_of_a_pause_and_occupies_no_thread(real, is_open):
     async def main(node, world):
         lease, free, calls, loop = Lease(), threading.Event(), [], asyncio.get_running_loop()
-        node.kernel.may_pause = True
+        node.lowlevel.kernel.may_pause = True
         control = held(node, lease.check)
 
         async def work():
@@ -452,7 +452,7 @@ def test_held_calls_keep_their_order_although_another_job_lies_between_them(real
     async def main(node, world):
         lease, calls, loop = Lease(), [], asyncio.get_running_loop()
         first, second, reached = threading.Event(), threading.Event(), threading.Event()
-        node.kernel.may_pause = True
+        node.lowlevel.kernel.may_pause = True
         control = held(node, lease.check)
 
         async def write(what):
@@ -481,7 +481,7 @@ def test_held_calls_keep_their_order_although_another_job_lies_between_them(real
 def test_the_future_of_a_held_call_fails_if_its_owner_has_lost_its_lease(real):
     async def main(node, world):
         lease, free, loop = Lease(), threading.Event(), asyncio.get_running_loop()
-        node.kernel.may_pause = True
+        node.lowlevel.kernel.may_pause = True
         control = held(node, lease.check, lease.lasts_s)
         with ThreadPoolExecutor(1) as pool:
             pool.submit(free.wait, 60)

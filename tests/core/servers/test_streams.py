@@ -119,7 +119,7 @@ class Source(GenServer):
 
 async def source(a: ProcessNode, b: ProcessNode) -> tuple[Ref[Source], Source]:
     pid = (await b.start(Source)).pid
-    return a.ref(pid, Source), b.kernel.cells[pid.serial].server  # type: ignore[attr-defined]
+    return a.ref(pid, Source), b.lowlevel.kernel.cells[pid.serial].server  # type: ignore[attr-defined]
 
 
 def simulated(story: Any) -> None:
@@ -134,7 +134,9 @@ def simulated(story: Any) -> None:
 
 async def nothing_is_left(*nodes: ProcessNode) -> None:
     await turns(20)
-    assert not [cell for node in nodes for cell in node.kernel.cells.values() if "stream" in cell.label]
+    assert not [
+        cell for node in nodes for cell in node.lowlevel.kernel.cells.values() if "stream" in cell.label
+    ]
 
 
 def test_all_items_arrive_in_order(anywhere: Play) -> None:
@@ -211,7 +213,7 @@ def test_an_error_is_raised_after_the_items_before_it(anywhere: Play, after: int
             for _ in range(2):
                 with pytest.raises(kind):
                     await anext(stream)
-            assert b.kernel.has_ended(ref.pid) == (kind in (RemoteError, CalleeExited))
+            assert b.lowlevel.kernel.has_ended(ref.pid) == (kind in (RemoteError, CalleeExited))
         await nothing_is_left(a, b)
 
     anywhere.two(main)
@@ -356,7 +358,7 @@ def test_a_stream_whose_reader_has_given_up_is_dropped_if_the_class_says_so() ->
 
     async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
         pid = (await sim.start("n2", b.start(Hasty))).pid
-        ref, server = a.ref(pid, Hasty), b.kernel.cells[pid.serial].server  # type: ignore[attr-defined]
+        ref, server = a.ref(pid, Hasty), b.lowlevel.kernel.cells[pid.serial].server  # type: ignore[attr-defined]
         async with ref.stream(Hasty.hang, 1) as first:
             await anext(first)
             with pytest.raises(CallTimeout):

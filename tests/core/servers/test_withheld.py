@@ -37,7 +37,7 @@ def test_messages_wait_for_the_release_however_they_begin() -> None:
             tasks = list(map(asyncio.ensure_future, calls))
             for waits in (0, 1, 3):
                 reply = await replies.get()
-                await node.kernel.scheduler.caught_up()
+                await node.lowlevel.kernel.scheduler.caught_up()
                 assert replies.empty() and not tasks[waits].done()
                 reply.release(None)
             assert await asyncio.gather(*tasks) == [1, 2, None, 3]

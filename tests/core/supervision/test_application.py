@@ -207,7 +207,7 @@ def test_the_root_of_an_application_may_be_any_process(play: Play) -> None:
 
 def test_a_node_that_is_not_open_has_no_applications(play: Play) -> None:
     async def main(node: ProcessNode, world: World) -> None:
-        closed = ProcessNode(node.name, runtime=node.runtime, creation=2)
+        closed = ProcessNode(node.name, runtime=node.lowlevel.runtime, creation=2)
         with pytest.raises(RuntimeError, match="is not open"):
             await closed.start_application(Shop([], "x"))
         await closed.close()

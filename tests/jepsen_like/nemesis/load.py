@@ -26,7 +26,7 @@ async def _write(sim: Simulation, name: str, period_s: float) -> None:
     while True:
         with contextlib.suppress(QuorateError):
             await node.store.txn([], [Put(f"load/{name}".encode(), b"x" * 64)], timeout_s=1.0)
-        await sleep(node.runtime.clock, period_s)
+        await sleep(node.lowlevel.runtime.clock, period_s)
 
 
 def an_example(kind: str, at_s: float = 0.5, for_s: float = 2.0) -> Fault:

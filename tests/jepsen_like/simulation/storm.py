@@ -52,7 +52,7 @@ async def client(sim: Simulation, short: str) -> None:
             await act(node, draw, owners)
         except QuorateError, TimeoutError:
             sim.trace.event(sim.now, f"{short} went on")
-        await sleep(node.runtime.clock, draw.uniform(0.0, 0.2))
+        await sleep(node.lowlevel.runtime.clock, draw.uniform(0.0, 0.2))
 
 
 async def act(node: Node, draw: Any, owners: list[Ref[Owner]]) -> None:

@@ -111,7 +111,7 @@ def test_of_a_process_that_ended_no_line_runs_any_more_and_who_waits_for_it_lear
     async def work(sim: Simulation) -> None:
         try:
             while True:
-                await sleep(sim.node("n1").runtime.clock, 0.1)
+                await sleep(sim.node("n1").lowlevel.runtime.clock, 0.1)
                 did.append("work")
         finally:
             did.append("finally")
@@ -430,11 +430,11 @@ def test_monotonic_clocks_of_nodes_and_of_boots_have_nothing_to_do_with_each_oth
 def test_what_a_node_wrote_survives_a_kill_whole_and_a_crash_as_far_as_it_was_synced() -> None:
     async def main() -> None:
         async with alone() as sim:
-            creations = [sim.node("n1").creation]
+            creations = [sim.node("n1").lowlevel.creation]
             for fault in (sim.kill, sim.crash, sim.crash):
                 fault("n1")
                 sim.restart("n1")
-                creations.append((await sim.up("n1")).creation)
+                creations.append((await sim.up("n1")).lowlevel.creation)
             assert creations == sorted(set(creations))  # counted on the disk
 
     simulate(main)

@@ -40,14 +40,14 @@ class Purse(quorate.Durable[Cents], name="Purse"):
         self.node.entity(Purse, to).after_save(Purse.credit_slowly, cents)
 
     async def credit_slowly(self, cents: int) -> None:
-        await quorate.core.sleep(self.node.runtime.clock, 1)
+        await quorate.core.sleep(self.node.lowlevel.runtime.clock, 1)
         self.credit(cents)
 
     def read(self) -> int:
         return self.state.cents
 
     async def hang(self) -> None:
-        await quorate.core.sleep(self.node.runtime.clock, 100)
+        await quorate.core.sleep(self.node.lowlevel.runtime.clock, 100)
 
 
 def trial_of(body):

@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable, Coroutine
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
 from quorate import Name, Ref, Singleton
@@ -12,6 +12,7 @@ from quorate.dashboard.overview import Document, Overview
 from quorate.dashboard.peers import Peers
 from quorate.dashboard.query import Query
 from quorate.jepsen_like import Simulation, simulate
+from quorate.node import admin_client_of
 
 VOTERS = ("a", "b", "c")
 VIEWER = "ops"
@@ -56,7 +57,7 @@ class Operator:
         self.sim = sim
         self.viewer = viewer
         node = sim.node(viewer)
-        self.peers = Peers(node.runtime.clock, node.admin_client)
+        self.peers = Peers(node.lowlevel.runtime.clock, partial(admin_client_of, node))
         self.overview = Overview(self.peers, [sim.full(seed)], names, states=states)
 
     async def read(self, view: str = "now", **settings: Any) -> Document:

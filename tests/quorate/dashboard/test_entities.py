@@ -148,7 +148,7 @@ async def test_in_a_rolling_upgrade_a_node_that_knows_entities_is_asked(
     sim: Simulation, operator: Operator
 ) -> None:
     await create(sim, Chat, "alice")
-    operations = sim.node(sim.short((await Operator(sim).read())["source"])).admin._operations
+    operations = sim.node(sim.short((await Operator(sim).read())["source"])).lowlevel.admin._operations
 
     async def old_pulse(args: object, pulse: Any = operations["page.pulse"]) -> object:
         return {key: value for key, value in (await pulse(args)).items() if key != "searches"}

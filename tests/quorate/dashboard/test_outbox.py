@@ -126,7 +126,9 @@ async def test_a_refused_message_is_found_again_after_its_node_has_died(sim, ope
     await call(sim, "alice", Box.write, "bob", "first", True)
     (before,) = await listed(operator)
     sim.kill(owner := sim.short((await opened(operator, "alice"))["owner"]))
-    found = await sim.start(VIEWER, sim.node(VIEWER).admin.run("failing_messages", [None, None, False]))
+    found = await sim.start(
+        VIEWER, sim.node(VIEWER).lowlevel.admin.run("failing_messages", [None, None, False])
+    )
     assert any(sim.full(owner) in why for why in found["missing"])
     await sim.run_for(10)
     assert await listed(operator) == [before]

@@ -404,10 +404,10 @@ async def test_a_process_shows_its_stack_and_supervisor_and_only_the_state_that_
 async def test_nothing_is_asked_or_measured_while_nobody_looks(sim: Simulation, operator: Operator) -> None:
     node = sim.node("a")
     await operator.read("processes", node="a")
-    assert isinstance(node.kernel.scheduler.monitor, Profile) and node.admin._sessions
+    assert isinstance(node.lowlevel.kernel.scheduler.monitor, Profile) and node.lowlevel.admin._sessions
     await sim.run_for(2 * processes.WINDOW_S + 1)
-    assert not isinstance(node.kernel.scheduler.monitor, Profile)
-    assert not any(sim.node(name).admin._sessions for name in sim.names)
+    assert not isinstance(node.lowlevel.kernel.scheduler.monitor, Profile)
+    assert not any(sim.node(name).lowlevel.admin._sessions for name in sim.names)
     assert operator.peers._timer is None
 
 
@@ -417,7 +417,7 @@ async def test_what_has_not_changed_is_not_asked_for_again(sim: Simulation, oper
     await sim.run_for(10)
     asked: list[str] = []
     for name in sim.names:
-        admin = sim.node(name).admin
+        admin = sim.node(name).lowlevel.admin
         admin.run = lambda op, args, run=admin.run: asked.append(op) or run(op, args)  # type: ignore[method-assign, misc, func-returns-value]  # a spy
     for _ in range(6):
         await operator.read("singletons")
@@ -533,7 +533,7 @@ async def test_a_viewer_with_many_queries_does_not_take_the_page_from_the_others
     sim: Simulation, operator: Operator
 ) -> None:
     await operator.start_many(3)
-    admin = sim.node(sim.short((await Operator(sim).read())["source"])).admin
+    admin = sim.node(sim.short((await Operator(sim).read())["source"])).lowlevel.admin
     under_way: list[str] = []
     most = 0
 
@@ -574,6 +574,6 @@ async def reach(node: Node, peer: str) -> None:
 
 @operated
 async def test_a_voter_of_an_earlier_version_counts_as_working(sim: Simulation, operator: Operator) -> None:
-    del sim.node("b").admin._operations["page.pulse"]
+    del sim.node("b").lowlevel.admin._operations["page.pulse"]
     assert (await operator.says()).startswith("3 of 3 voters")
     assert "older version" in (await operator.data("nodes"))["rows"][1]["problem"]

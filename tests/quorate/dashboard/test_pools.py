@@ -150,14 +150,14 @@ def test_the_first_look_through_a_node_of_an_earlier_version_shows_the_pools() -
     async def test(sim: Simulation, operator: Operator) -> None:
         await sim.start(VIEWER, sim.node(VIEWER).pool(VIDEO).detach(nap, 100))
         old, runner = sim.node("a"), sim.node(sim.runners.running()[0])
-        pulse = await sim.start("a", old.admin.run("page.pulse", [True]))
-        facts = await sim.start("a", old.admin.run("page.cluster", []))
+        pulse = await sim.start("a", old.lowlevel.admin.run("page.pulse", [True]))
+        facts = await sim.start("a", old.lowlevel.admin.run("page.cluster", []))
         assert isinstance(pulse, dict) and isinstance(facts, dict)
         del pulse["pools"], pulse["runner"]
         pulse["session"] = 1  # the oldest
         facts["members"][runner.name] = facts["members"][old.name]
         for name, answer in {"page.pulse": pulse, "page.cluster": facts}.items():
-            old.admin.add(name, partial(answered, answer), replace=True)
+            old.lowlevel.admin.add(name, partial(answered, answer), replace=True)
         first = await operator.read("pools")
         assert first["status"]["text"].endswith("; 1 pool, 1 runner") and runner.name not in first["nodes"]
 
@@ -167,8 +167,8 @@ def test_the_first_look_through_a_node_of_an_earlier_version_shows_the_pools() -
 def test_a_manager_that_cannot_be_reached_from_outside_is_no_trouble() -> None:
     async def test(sim: Simulation, operator: Operator) -> None:
         node = sim.node(VIEWER)
-        pulse: Any = await sim.start(VIEWER, node.admin.run("page.pulse", [True]))
-        facts: Any = await sim.start(VIEWER, node.admin.run("page.cluster", []))
+        pulse: Any = await sim.start(VIEWER, node.lowlevel.admin.run("page.pulse", [True]))
+        facts: Any = await sim.start(VIEWER, node.lowlevel.admin.run("page.cluster", []))
         census = {"pools": 1, "runners": 0, "waiting": 0, "failing": [], "unknown": ["video"]}
         status = Cluster(pulse | {"engine": "sqlite"}, facts, {}, {}, 0.0, pools=census).status(0)
         assert status["level"] == "ok" and status["text"].endswith("; 1 pool")

@@ -100,7 +100,7 @@ async def test_pause_and_resume_restart_a_singleton_that_hangs(sim: Simulation, 
     async def cure() -> None:
         ledger.cast(Ledger.nap, 86_400)
         await asyncio.sleep(1)
-        run = sim.node(VIEWER).admin.run
+        run = sim.node(VIEWER).lowlevel.admin.run
         await run("change_singleton", ["pause", "ledger"])
         async with asyncio.timeout(90):
             while "ledger" in owners(sim):  # noqa: ASYNC110 -- as an operator does

@@ -85,7 +85,7 @@ def test_an_outbox_shows_no_secret_also_through_a_node_without_the_types():
             await sim.run_for(2)
             for name in sim.names:
                 for request in (("outbox", ["Vault", "ada"]), ("failing_messages", [None, None, True])):
-                    shown = repr(await sim.start(name, sim.node(name).admin.run(*request)))
+                    shown = repr(await sim.start(name, sim.node(name).lowlevel.admin.run(*request)))
                     assert "'ann'" in shown and "sesame" not in shown
 
     simulate(main)

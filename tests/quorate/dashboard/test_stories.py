@@ -315,12 +315,12 @@ async def test_a_busy_object_is_told_in_part_and_a_watcher_that_vanishes_is_forg
     ref = await operator.start("tally", Tally, on="a")
     await sim.run_for(1)
     node, follower = sim.node("a"), Follower()
-    cell = node.kernel.find(node.singletons.pid_of("tally"))
+    cell = node.lowlevel.kernel.find(node.singletons.pid_of("tally"))
     before = type(cell), cell.optional
 
     async def read(name=b"stally"):
         answer = await sim.start(
-            VIEWER, sim.node(VIEWER).admin.run("story", [None, name, follower.cursors, True])
+            VIEWER, sim.node(VIEWER).lowlevel.admin.run("story", [None, name, follower.cursors, True])
         )
         return follower.take(answer["answers"])
 
@@ -343,7 +343,7 @@ async def test_a_busy_object_is_told_in_part_and_a_watcher_that_vanishes_is_forg
     assert [
         name
         for name in VOTERS
-        if sim.node(name).kernel.listener or sim.node(name).singletons.lowlevel.stories.watched
+        if sim.node(name).lowlevel.kernel.listener or sim.node(name).singletons.lowlevel.stories.watched
     ] == []
 
 

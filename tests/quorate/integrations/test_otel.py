@@ -311,8 +311,8 @@ def test_a_hostile_trace_costs_neither_the_call_nor_a_log_record(
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
         spans.trace(b)
         ref = await remote(a, b)
-        signal = [CALL, ref.pid.serial, b.creation, "", "plain", 0, "", 0, [], [], {}, hostile]
-        world.wire(a, b).send_signal(a.kernel.codec.encode(signal))
+        signal = [CALL, ref.pid.serial, b.lowlevel.creation, "", "plain", 0, "", 0, [], [], {}, hostile]
+        world.wire(a, b).send_signal(a.lowlevel.kernel.codec.encode(signal))
         assert await ref.call(Probe.last) is not None
         assert all(len(span.context.trace_state) <= 32 for span in spans.take())
         assert caplog.records == []

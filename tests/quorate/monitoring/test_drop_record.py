@@ -172,7 +172,7 @@ def test_a_drop_in_the_words_of_0_7_0_is_listed_with_its_cure(reason, words, cur
     async def story(sim):
         node = sim.node("n1")
         await node.ready()
-        at = node.runtime.clock.wall()
+        at = node.lowlevel.runtime.clock.wall()
         trouble = Trouble(DROP, "table", reason, [], False, 1, False, 1, at, at, *Failure(words, words))
         await node.store.txn([], [Put(DROPS, encode_drops([DropEntry("old", 1, trouble)]))])
         (one,) = list_troubles(node.store, node.singletons.lowlevel.survey.directory, None)

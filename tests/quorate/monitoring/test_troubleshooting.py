@@ -211,7 +211,7 @@ async def a_node_will_not_start(cluster: Cluster, patch: pytest.MonkeyPatch) -> 
 
 async def the_disk_is_full(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     node, append = cluster.nodes["c"], RealFile.append
-    disk = node.runtime.disk
+    disk = node.lowlevel.runtime.disk
     assert isinstance(disk, RealDisk)
 
     def full_on_c(file: RealFile, data: bytes) -> None:

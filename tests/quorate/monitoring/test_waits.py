@@ -45,7 +45,7 @@ def test_a_node_says_that_it_waits_and_later_that_it_has_resumed(capsys):
             node = await ready(sim)
             assert node.status()["last_wait"] is None
             assert re.search(r"grace +60 s, lossless store\n", printed(node, capsys))
-            began = node.runtime.clock.wall()
+            began = node.lowlevel.runtime.clock.wall()
             with sim.database.trouble("refusing"):
                 await sim.run_for(12.5)
                 health, wait = node.health(), node.status()["last_wait"]
@@ -121,7 +121,7 @@ def test_the_members_and_the_page_show_the_grace_of_each_node(store, capsys, mon
             node = await ready(sim)
             rows = (await Operator(sim).data("nodes"))["rows"]
             assert [row["grace_s"] for row in rows] == [120, 0]
-            return await sim.start("a", node.admin.run("members", None))
+            return await sim.start("a", node.lowlevel.admin.run("members", None))
 
     members = simulate(main)
     monkeypatch.setattr(connect, "ask_the_leader", lambda *_, **__: members)

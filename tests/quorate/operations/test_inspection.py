@@ -98,7 +98,7 @@ def test_what_a_process_does_is_shown_and_its_state_only_on_demand(play: Play) -
         body = inspection.one(node, str(node.spawn(waiting)), state=True)
         assert body["state_of_server"] == "this process is not a server"
         json.dumps([found, body])
-        server: Any = node.kernel.cells[ref.pid.serial].server  # type: ignore[attr-defined]
+        server: Any = node.lowlevel.kernel.cells[ref.pid.serial].server  # type: ignore[attr-defined]
         server.go.set()
         await call
 

@@ -103,7 +103,9 @@ class Scene:
         self.sim.restart(node)
         new = await self.sim.up(node)
         await self.sim.start(node, new.ready())
-        await self.until(lambda: (new.name, new.creation) in [(m.node, m.creation) for m in new.members()])
+        await self.until(
+            lambda: (new.name, new.lowlevel.creation) in [(m.node, m.creation) for m in new.members()]
+        )
 
     async def until(self, condition, limit_s=60):
         deadline = self.sim.now + limit_s
@@ -192,7 +194,7 @@ async def test_a_caller_whose_node_stops_is_told_that_nothing_has_happened(s):
     pool = node.pool(s.pool)
 
     async def call_during_the_stop():
-        closing = asyncio.ensure_future(node.kernel.stop())
+        closing = asyncio.ensure_future(node.lowlevel.kernel.stop())
         await asyncio.sleep(0)
         with pytest.raises(quorate.PoolError, match="is stopping, so nothing happened"):
             await pool.run(nap, "late")

@@ -42,7 +42,7 @@ async def real(
     for one in more:
         node.exports.export(one)
     await node.open()
-    workers = Workers(node, lasts_s, first)
+    workers = Workers(node.lowlevel, lasts_s, first)
     try:
         async with asyncio.timeout(60):
             workers.warm()
@@ -202,7 +202,7 @@ def test_children_run_in_the_simulation() -> None:
     async def scenario(sim: Simulation) -> None:
         node = sim.node("n1")
         session = SimpleNamespace(lasts_s=60.0)
-        workers = Workers(node, lambda: session.lasts_s)
+        workers = Workers(node.lowlevel, lambda: session.lasts_s)
         workers.warm()
         assert await asyncio.gather(*(workers.call(slow, [one], {}) for one in (5, 3))) == [5, 3]
         async with aclosing(workers.stream(ticks, [], {})) as items:

@@ -103,7 +103,7 @@ def test_a_node_with_its_store_in_memory_goes_on_after_a_restart(tmp_path, monke
             await node.entity(Heard, "x").within(60).call(Bell.set, "ring", "reminder", after_s=300)
             await node.entity(Heard, "y").within(60).call(Heard.send)
         restarted.set()
-        monkeypatch.setattr(type(node.runtime.clock), "wall", lambda _: time.time() + 300)
+        monkeypatch.setattr(type(node.lowlevel.runtime.clock), "wall", lambda _: time.time() + 300)
         async with new_node() as node:
             for event in heard.values():
                 await event.wait()
@@ -126,7 +126,7 @@ def test_restored_voters_go_on_with_what_is_newer_than_the_backup_of_the_store(t
                 await node.entity(Bell, key).within(60).call(Bell.set, "ring", key, after_s=300, name="ring")
             await trimmed(node)
         await _restore(backup, False, tmp_path / "new", name, old / "states.db")
-        monkeypatch.setattr(type(node.runtime.clock), "wall", lambda _: time.time() + 300)
+        monkeypatch.setattr(type(node.lowlevel.runtime.clock), "wall", lambda _: time.time() + 300)
         async with voter(name, tmp_path / "new", exports=[Bell]):
             await until(lambda: {*seen.rang} == {"known", "new"})
 

@@ -207,7 +207,7 @@ def test_only_a_time_of_day_follows_a_clock_that_is_set_while_its_entity_is_stop
     async def main():
         async with alone() as sim:
             node = sim.node("n1")
-            at = datetime.fromtimestamp(node.runtime.clock.wall() + 500, UTC)
+            at = datetime.fromtimestamp(node.lowlevel.runtime.clock.wall() + 500, UTC)
             await node.entity(Bell, "a").call(Bell.set, "ring", "time", at=at)
             await node.entity(Bell, "b").call(Bell.set, "ring", "duration", after_s=500)
             await sim.run_for(3)

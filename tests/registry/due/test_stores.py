@@ -43,7 +43,7 @@ def test_a_reminder_comes_back_from_its_page_after_a_restart_without_a_call(kind
         async with running() as node:
             await node.entity(Heard, "x").within(60).call(Bell.set, "ring", "a", after_s=DAY_S)
             await paged.wait()
-        monkeypatch.setattr(type(node.runtime.clock), "wall", lambda _: time.time() + DAY_S)
+        monkeypatch.setattr(type(node.lowlevel.runtime.clock), "wall", lambda _: time.time() + DAY_S)
         async with running() as node:
             await rang.wait()
             assert [key async for key in node.entities(Heard).keys(prefix="")] == ["x"]

@@ -184,7 +184,7 @@ class Stage:
                     heard.append(f"a line without the class or the method: {text}")
 
     async def _read_list(self, trials):
-        troubles = await self.node.admin.run("troubles", True)
+        troubles = await self.node.lowlevel.admin.run("troubles", True)
         listed = {name.strip("'\"") for one in troubles for name in one["names"]}
         for trial in trials:
             if {trial.key, self.classes[trial.case].__name__} & listed:

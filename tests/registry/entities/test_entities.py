@@ -58,8 +58,8 @@ def test_a_reference_works_although_its_sender_died_before_it_could_write_to_the
     async def main() -> None:
         async with Singles() as singles:
             singles.stores["a"].disconnect()
-            sent = singles.nodes["a"].kernel.codec.encode(entity(singles, "alice"))
-            received: Ref[Ledger] = singles.nodes["b"].kernel.codec.decode(sent)
+            sent = singles.nodes["a"].lowlevel.kernel.codec.encode(entity(singles, "alice"))
+            received: Ref[Ledger] = singles.nodes["b"].lowlevel.kernel.codec.decode(sent)
             singles.kill("a")
             assert await singles.soon(received.within(60.0).call(Ledger.add, 1)) == 1
 
@@ -73,7 +73,7 @@ class Basket(Ledger):
 
     async def terminate(self, reason: object) -> None:
         self.log.append((self.name, self.fence, "stopping"))
-        await sleep(self.node.runtime.clock, 1.0)
+        await sleep(self.node.lowlevel.runtime.clock, 1.0)
 
     async def tell_itself(self) -> None:
         Ref.of(self).cast(Basket.add, 1)
@@ -102,7 +102,7 @@ def test_an_entity_that_gets_a_message_while_it_is_stopped_runs_once_after_its_p
             await singles["a"].move(part, singles.full("b" if singles.owner(part) == "a" else "a"))
             assert await singles.soon(calling) == 11
             await singles.clock.pass_time(10.0)
-            running = [node.kernel.cells.values() for node in singles.nodes.values()]
+            running = [node.lowlevel.kernel.cells.values() for node in singles.nodes.values()]
             assert sum(cell.label == "Basket" for cells in running for cell in cells) <= 1
             assert await singles.soon(a.call(Basket.add, 1)) == 12
 
@@ -127,7 +127,7 @@ class Caller(Ledger):
     neighbour: ClassVar[Ref["Caller"]]
 
     async def relay(self) -> int:
-        await sleep(self.node.runtime.clock, 3.0)
+        await sleep(self.node.lowlevel.runtime.clock, 3.0)
         return await self.neighbour.call(Ledger.add, 1)
 
 

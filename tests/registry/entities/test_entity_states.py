@@ -55,11 +55,11 @@ class Cart(Ledger):
 
     async def relay(self) -> int:
         """Call a neighbour after the time limit of a move."""
-        await sleep(self.node.runtime.clock, 33.0)
+        await sleep(self.node.lowlevel.runtime.clock, 33.0)
         return await self.neighbour.call(Cart.add_saved, 1000)
 
     async def rest(self) -> None:
-        await sleep(self.node.runtime.clock, 100.0)
+        await sleep(self.node.lowlevel.runtime.clock, 100.0)
 
     def hand_over(self) -> Any:
         if self.n < 0:
@@ -192,7 +192,7 @@ def test_the_state_of_a_process_that_was_killed_while_it_was_saved_replaces_no_l
             await singles.soon(ref.call(Cart.add, 5))
             pid, delayed = await ref.call(Cart.own_pid), slow_put(singles, "a", 105)
             await singles.until(lambda: delayed.count == 1, 60.0, 0.01)
-            singles.nodes["a"].kernel.stop_process(pid, "kill")
+            singles.nodes["a"].lowlevel.kernel.stop_process(pid, "kill")
             saved = await singles.soon(ref.call(Cart.add_saved, 1))
             await singles.clock.pass_time(30.0)
             assert await singles.soon(ref.call(Cart.add, 0)) == saved

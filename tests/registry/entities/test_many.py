@@ -104,7 +104,7 @@ def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collect
             assert living_objects() - before < objects * count
             gc.disable()
             try:
-                await sleep(node.runtime.clock, 5.0)
+                await sleep(node.lowlevel.runtime.clock, 5.0)
                 assert not [one for one in gc.get_objects() if type(one) is kind and one.fence]
             finally:
                 gc.enable()
@@ -123,13 +123,17 @@ def test_beyond_the_limit_of_a_node_the_entities_that_were_used_least_recently_s
             node = await sim.up("n1")
             busy = node.entity(Few, "busy").within(60)
             first = await busy.call(Few.process_id)
-            before = len(node.kernel.cells)
+            before = len(node.lowlevel.kernel.cells)
             for count in (1, 2):
                 for key in range(5 * Few.running_limit):
                     assert await node.entity(Few, key).within(60).call(Few.add) == count
                     assert await busy.call(Few.process_id) == first
-                    await sleep(node.runtime.clock, 0.02)
-                assert Few.running_limit / 2 < len(node.kernel.cells) - before <= Few.running_limit + 2 * 4
+                    await sleep(node.lowlevel.runtime.clock, 0.02)
+                assert (
+                    Few.running_limit / 2
+                    < len(node.lowlevel.kernel.cells) - before
+                    <= Few.running_limit + 2 * 4
+                )
 
     simulate(main)
 
@@ -225,7 +229,7 @@ def test_a_partition_that_is_assigned_back_before_its_turn_stops_nothing(
 def test_a_turn_comes_after_the_entities_that_already_wait_to_be_stopped() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=1) as sim:
-            clock = (await sim.up("n1")).runtime.clock
+            clock = (await sim.up("n1")).lowlevel.runtime.clock
             backlog, stopped = Backlog(clock, 1), list[int]()
             backlog.add(stopped.append, range(2 * departures.AT_ONCE))
             await departures.Departures(clock, backlog).turn(1, lambda: True)

@@ -172,7 +172,7 @@ def test_they_are_listed_and_their_names_are_taken() -> None:
             assert (status.name, status.owner, status.fence) == (X, partition.owner, partition.fence)
             assert (status.partition, node.singletons.count()) == (partition.name, 1)
             assert await node.singletons.page("ledger/") == ([status], b"")
-            [listed], _ = await names_page(node.store, node.kernel.codec)
+            [listed], _ = await names_page(node.store, node.lowlevel.kernel.codec)
             assert listed.node == status.owner
             assert sim.node(owner(sim)).singletons.pid_of(X) is not None
             with pytest.raises(SingletonConflict):
@@ -424,7 +424,7 @@ def test_one_that_is_awaited_starts_again_while_its_partition_waits_to_move() ->
             node = sim.node(owner(sim))
             node.singletons.draining = True
             await sim.run_for(0.7)
-            node.kernel.stop_process(node.singletons.pid_of(Y) or node.pid, "kill")
+            node.lowlevel.kernel.stop_process(node.singletons.pid_of(Y) or node.pid, "kill")
             await sim.run_for(2)
             assert call.done() and call.result() == []
 

@@ -142,7 +142,7 @@ def test_nodes_free_a_released_partition_unless_it_is_monitored():
         proxy = ref.pid
         assert deliveries(sim, owner)
         await sim.run_for(RELEASED_S + host.RELEASED_S + 2)
-        assert not deliveries(sim, owner) and sim.node("n1").kernel.has_ended(proxy) and not downs
+        assert not deliveries(sim, owner) and sim.node("n1").lowlevel.kernel.has_ended(proxy) and not downs
 
         async def read():
             return await ref.call(Cart.read)

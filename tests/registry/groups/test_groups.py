@@ -449,7 +449,7 @@ async def test_a_full_send_queue_hides_no_members(sim: Simulation, monkeypatch: 
     first = await member(sim, "n2")
     await sim.start("n1", sim.node("n1").groups.sync())
     with monkeypatch.context() as patch:
-        patch.setattr(sim.node("n1").kernel.remote, "request", busy)
+        patch.setattr(sim.node("n1").lowlevel.kernel.remote, "request", busy)
         second = await member(sim, "n2")
         await sim.run_for(3)
         assert await pids(sim, "n1") == [first.pid, second.pid]
@@ -509,7 +509,7 @@ async def test_a_closed_node_has_no_members_and_ends_a_sync(sim: Simulation) -> 
 
     syncing = sim.start("n1", sync())
     await sim.run_for(0.1)
-    await sim.start("n1", sim.node("n1").registry.close())
+    await sim.start("n1", sim.node("n1").registry.lowlevel.close())
     await syncing
     assert (groups.members("g"), groups.publish("g", 1)) == ([], 0)
 
@@ -522,22 +522,24 @@ async def test_one_wrong_message_of_a_peer_does_no_lasting_harm(sim: Simulation,
     groups, (_, two, three) = sim.node("n1").groups, map(sim.node, sim.names)
     await sim.start("n1", groups.sync())
     await sim.run_for(0.1)
-    honest, calls = dict(two.kernel.services), list[float]()
-    own = two.registry._replicator.own
+    honest, calls = dict(two.lowlevel.kernel.services), list[float]()
+    own = two.registry.lowlevel.replicator.own
     if lie == "another name":
         args = (sim.full("n1"), list(own.cursor), True)
         await on(
             sim,
             "n3",
-            lambda _: three.kernel.request(
+            lambda _: three.lowlevel.kernel.request(
                 node_itself(two.name), Request(replicator.CHANGES, args, {}, None)
             ),
         )
     elif lie == "a false cursor":
-        two.kernel.services[replicator.CURSOR] = lambda request: request.reply([two.creation, 10**9, 0])
+        two.lowlevel.kernel.services[replicator.CURSOR] = lambda request: request.reply(
+            [two.lowlevel.creation, 10**9, 0]
+        )
         assert await sim.start("n1", groups.sync(timeout_s=1)) == [two.name]
     elif lie == "a false load":
-        two.kernel.services[fanout.LOAD] = lambda request: request.reply([-1, "x"])
+        two.lowlevel.kernel.services[fanout.LOAD] = lambda request: request.reply([-1, "x"])
         assert await sim.start("n1", groups.pick_least_loaded("g")) == groups.pick("g")
     else:
 
@@ -545,10 +547,10 @@ async def test_one_wrong_message_of_a_peer_does_no_lasting_harm(sim: Simulation,
             calls.append(sim.now)
             honest[replicator.CHANGES](Request("", (*request.args[:2], False), {}, request.caller))
 
-        two.kernel.services[replicator.CHANGES] = hasty
+        two.lowlevel.kernel.services[replicator.CHANGES] = hasty
         await member(sim, "n2", "another")
     await sim.run_for(1)
-    two.kernel.services.update(honest)
+    two.lowlevel.kernel.services.update(honest)
     await member(sim, "n2")
     await sim.run_for(10)
     assert len(await pids(sim, "n1")) == 2 and await sim.start("n1", groups.sync()) == [] and len(calls) < 100
@@ -604,7 +606,7 @@ async def test_a_watch_that_is_catching_up_ends_quietly_with_its_node(sim: Simul
     sim.pause("n3")
     sim.kill("n2")
     await sim.run_for(0.1)
-    await sim.start("n1", sim.node("n1").registry.close())
+    await sim.start("n1", sim.node("n1").registry.lowlevel.close())
     await watching
 
 
@@ -618,7 +620,7 @@ async def test_a_hidden_node_gets_no_rows_until_it_uses_groups_and_then_takes_pa
     hidden = await sim.up("n5")
     await member(sim, "n1", "on a voter")
     await sim.run_for(2)
-    assert hidden.registry.row_count() == 0
+    assert hidden.registry.lowlevel.row_count() == 0
     second = await member(sim, "n5")
     await sim.run_for(2)
     assert await pids(sim, "n4") == await pids(sim, "n5") == [first.pid, second.pid]

@@ -31,7 +31,9 @@ def seen_by(sim, name, group="g"):
 
 
 def neighbours(sim, name):
-    return [sim.short(one) for one in sim.node(name).registry._replicator.far.overlay.ring.neighbours()]
+    return [
+        sim.short(one) for one in sim.node(name).registry.lowlevel.replicator.far.overlay.ring.neighbours()
+    ]
 
 
 async def items(sim, ref):
@@ -72,7 +74,7 @@ async def test_rows_and_messages_reach_all_over_the_links_of_neighbours_and_then
 
     passed = []
     for name in sim.names:
-        sim.node(name).kernel.services["groups.pass"] = passed.append
+        sim.node(name).lowlevel.kernel.services["groups.pass"] = passed.append
     await sim.run_for(15)
     assert passed == []
 
@@ -164,7 +166,7 @@ async def test_no_message_is_lost_or_overtaken_while_the_cluster_leaves_the_mesh
     for name in others:
         await sim.stop(name)
     refs = await everywhere(sim, few)
-    peer = sim.node("n4").registry._replicator._peers[sim.full("n5")]
+    peer = sim.node("n4").registry.lowlevel.replicator._peers[sim.full("n5")]
     publishing = asyncio.ensure_future(publish_slowly(sim, "n4", 300))
     assert not peer.far
     for name in others:
@@ -175,7 +177,7 @@ async def test_no_message_is_lost_or_overtaken_while_the_cluster_leaves_the_mesh
         await sim.stop(name)
     await publishing
     await sim.run_for(3)
-    assert not peer.far and not sim.node("n4").registry._replicator.is_far(peer.name)
+    assert not peer.far and not sim.node("n4").registry.lowlevel.replicator.is_far(peer.name)
     for name in few:
         assert (await items(sim, refs[name]), seen_by(sim, name)) == (list(range(300)), set(few))
 
@@ -227,7 +229,10 @@ async def test_a_restarted_node_has_its_new_members_and_one_that_has_left_leaves
         again.pid
     ]
 
-    before, root = entries_in(sim.node("n5").registry._replicator), sim.node("n5").registry._replicator
+    before, root = (
+        entries_in(sim.node("n5").registry.lowlevel.replicator),
+        sim.node("n5").registry.lowlevel.replicator,
+    )
     sim.kill("n10")
     await sim.run_for(KEEP_S + 20)
     assert sim.full("n10") not in {*root._peers, *root.far._far} and entries_in(root) < before

@@ -64,13 +64,13 @@ def with_cart(story, kind=Cart, first=None):
 
 
 def is_alive(sim, claim):
-    return sim.node("n1").kernel.find(claim.pid) is not None
+    return sim.node("n1").lowlevel.kernel.find(claim.pid) is not None
 
 
 @pytest.mark.parametrize("first", [None, Cart.poll])
 def test_a_server_waits_and_keeps_its_memory_and_its_name(first):
     async def story(sim, cart, claim):
-        items = sim.node("n1").kernel.find(claim.pid).server.items
+        items = sim.node("n1").lowlevel.kernel.find(claim.pid).server.items
         for _ in range(2):
             with sim.database.trouble("silent"):
                 await sim.run_for(LEASE_S)

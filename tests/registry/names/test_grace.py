@@ -180,7 +180,7 @@ async def test_many_claims_stay_lost_after_a_gap_in_which_no_code_ran(sim: Simul
         await sim.run_for(GAP_S)
     await sim.run_for(BACK_S + 1)
     assert sim.node("n1").store.session.id == claims[0].session_id
-    assert not any(claim.valid() for claim in claims) and registry.lost_count() == 600
+    assert not any(claim.valid() for claim in claims) and registry.lowlevel.lost_count() == 600
     assert await sim.start("n2", sim.node("n2").registry.names()) == []
 
 
@@ -228,7 +228,7 @@ async def test_a_lock_is_lost_with_the_lease_and_passes_on_when_its_block_has_en
     finally:
         relents = True
     await asyncio.gather(*blocks)
-    assert steps[-1] == "second" and sim.node("n1").registry.lost_count() == 1
+    assert steps[-1] == "second" and sim.node("n1").registry.lowlevel.lost_count() == 1
 
 
 @with_grace()

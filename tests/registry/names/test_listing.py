@@ -20,7 +20,7 @@ def test_pages_hold_every_name_once_in_order(monkeypatch: pytest.MonkeyPatch) ->
 
     async def main() -> None:
         async with Cluster("ab") as cluster:
-            codec, owner = cluster.nodes["a"].kernel.codec, Pid(cluster.full("a"), 1, 5)
+            codec, owner = cluster.nodes["a"].lowlevel.kernel.codec, Pid(cluster.full("a"), 1, 5)
             keys: list[Any] = [f"x/{number}" for number in range(10)] + ["y", 7]
             for number, key in enumerate(keys):
                 if number % 3:

@@ -448,7 +448,7 @@ def test_a_healthy_node_frees_the_name_only_when_the_block_has_ended(why, caplog
         after = await begun(
             names, names["b"].register("x", names.sleeper("b"), replace=replace, wait=not replace)
         )
-        stop = after if replace else await begun(names, names.nodes["a"].kernel.stop())
+        stop = after if replace else await begun(names, names.nodes["a"].lowlevel.kernel.stop())
         try:
             assert not claim.valid()
             await claim.lost()
@@ -585,7 +585,7 @@ def test_mistakes_are_refused_with_their_cure():
         for wait_s in (-1, float("nan"), "1", True):
             with pytest.raises(ConfigError, match="wait_s"):
                 await hold(names["a"].lock("x", wait_s=wait_s))
-        async with lock as claim, names["a"].in_namespace("other").lock("x"):
+        async with lock as claim, names["a"].lowlevel.in_namespace("other").lock("x"):
             for again in (lock, names["a"].lock("x")):
                 with pytest.raises(RuntimeError, match="already"):
                     await hold(again)
@@ -600,7 +600,7 @@ def test_mistakes_are_refused_with_their_cure():
 def test_a_closing_node_stops_its_blocks_and_its_waiters():
     async def scenario(names):
         tasks = [await begun(names, hold(names["c"].lock("x"), forever)) for _ in range(2)]
-        await names.nodes["c"].kernel.stop()
+        await names.nodes["c"].lowlevel.kernel.stop()
         errors = await asyncio.gather(*tasks, hold(names["c"].lock("x")), return_exceptions=True)
         assert list(map(type, errors)) == [ClaimLost, StoreStopped, StoreStopped]
 

@@ -167,7 +167,7 @@ class Conflict:
         return await self.sim.start("n1", self.winner.call(Cart.read))
 
     def kept(self, short: str) -> Ref[Cart]:
-        return Ref(self.sim.node(short).kernel, self.loser.pid)
+        return Ref(self.sim.node(short).lowlevel.kernel, self.loser.pid)
 
     def write(self, short: str) -> Awaitable[list[int]]:
         """Add numbers through a kept ref until the loser is gone. Returns those that were acknowledged."""
@@ -223,7 +223,7 @@ async def test_a_merge_that_hangs_is_cancelled_and_its_next_run_gets_what_was_ac
 @with_carts
 async def test_the_merges_read_comes_after_earlier_casts(sim: Simulation) -> None:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await Ref[Cart](sim.node("n2").kernel, buffer.pid).call(Cart.give, loser)
+        await Ref[Cart](sim.node("n2").lowlevel.kernel, buffer.pid).call(Cart.give, loser)
         await taking(0)(loser, winner)
 
     buffer = await sim.start("n3", sim.node("n3").start(Cart))
@@ -409,7 +409,7 @@ async def test_the_merges_own_calls_are_answered_while_others_wait(
 
 def through(sim: Simulation, mover: Ref[Cart], limit_s: float | None = None) -> Merge:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
+        helper = Ref[Cart](sim.node("n2").lowlevel.kernel, mover.pid)
         helper.cast(Cart.move, loser, winner)
         async with asyncio.timeout(limit_s):
             await helper.call(Cart.place)

@@ -165,7 +165,7 @@ async def test_a_reference_can_be_sent_and_outlives_the_node_that_it_came_from(
 @simulated(nodes=1)
 async def test_the_bytes_of_a_reference_never_change(sim: Simulation) -> None:
     assert (
-        sim.node("n1").kernel.codec.encode(sim.node("n1").named("x"))
+        sim.node("n1").lowlevel.kernel.codec.encode(sim.node("n1").named("x"))
         == b"\xc7\x0e\x21\x92\xa6strong\xc4\x04n/sx"
     )
 
@@ -249,6 +249,6 @@ async def test_a_call_without_a_time_limit_ends_with_its_node(sim: Simulation) -
     sim.cut("n4", "n5")
     calling = sim.start("n5", sim.node("n5").named(Name(Box, "x")).within(None).call(Box.read))
     await sim.run_for(1)
-    await sim.start("n5", sim.node("n5").registry.close())
+    await sim.start("n5", sim.node("n5").registry.lowlevel.close())
     await sim.run_for(1)
     assert calling.done() and isinstance(calling.exception(), NotConnected)

@@ -59,7 +59,7 @@ def test_the_tasks_of_a_loser_do_not_wait_for_its_terminate():
         leader = await names.nodes["c"].start(Leader, tasks, done)
         await names["c"].register("x", leader)
         await names["a"].register("x", names.sleeper("a"), replace=True)
-        assert tasks[0].cancelled() and names.nodes["c"].kernel.find(leader.pid) is not None
+        assert tasks[0].cancelled() and names.nodes["c"].lowlevel.kernel.find(leader.pid) is not None
         done.set()
 
     play(scenario)

@@ -31,7 +31,7 @@ class Names(Cluster):
 
     async def __aexit__(self, *exc: object) -> None:
         for registry in self.registries.values():
-            await registry.close()
+            await registry.lowlevel.close()
         await super().__aexit__(*exc)
 
     def __getitem__(self, letter: str) -> Registry:
@@ -257,8 +257,8 @@ def test_a_second_process_with_the_name_of_a_node_takes_no_names_from_the_first(
         async with Names() as names:
             claim = await names["a"].register("job", names.sleeper("a"))
             names.wire.cut_off(names.full("a"))
-            twin = ProcessNode(names.full("a"), runtime=names.nodes["a"].runtime, creation=2)
-            twin.attach(names.wire.end(twin))
+            twin = ProcessNode(names.full("a"), runtime=names.nodes["a"].lowlevel.runtime, creation=2)
+            twin.lowlevel.attach(names.wire.end(twin))
             await twin.open()
             names.wire.join_all()
             await turns()
@@ -774,7 +774,7 @@ def test_a_name_whose_removal_is_under_way_can_be_registered_again(monkeypatch: 
             claim = await names["a"].register("x", pid)
             await names.clock.pass_time(2.0)
             assert claim.valid() and claim.fence > old.fence and not old.valid()
-            assert names.nodes["a"].kernel.find(pid) is not None
+            assert names.nodes["a"].lowlevel.kernel.find(pid) is not None
 
     run(main())
 

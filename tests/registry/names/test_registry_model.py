@@ -76,7 +76,7 @@ class History:
         entries = {
             entry.name: entry
             for item in self.names.backend.machine.range(b"n/")
-            for entry in [decode_entry(self.names.nodes["a"].kernel.codec, item)]
+            for entry in [decode_entry(self.names.nodes["a"].lowlevel.kernel.codec, item)]
         }
         seen: set[object] = set()
         for letter in "abc":

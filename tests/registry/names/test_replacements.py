@@ -365,7 +365,7 @@ def test_an_owner_on_a_node_of_the_last_release_keeps_its_name() -> None:
     async def main() -> None:
         async with Names() as names:
             store, pid = names.stores["a"], names.sleeper("a")
-            record = names.nodes["a"].kernel.codec.encode([pid, None, 1])
+            record = names.nodes["a"].lowlevel.kernel.codec.encode([pid, None, 1])
             await store.txn([], [Put(key_of("x"), record, store.session.id)])
             with pytest.raises(NameTaken, match="Upgrade that node") as caught:
                 await names["b"].register("x", names.sleeper("b"), replace=True)

@@ -185,7 +185,7 @@ async def test_an_application_outlives_conflicts_and_the_restart_of_a_subtree(
     children = await running(sim, shop.root)
     assert list(children) == (["first"] if loses_above else ["first", "below"])
     if not loses_above:
-        assert await running(sim, Ref(sim.node("n2").kernel, children["below"])) == {}
+        assert await running(sim, Ref(sim.node("n2").lowlevel.kernel, children["below"])) == {}
 
 
 @simulated()
@@ -234,7 +234,7 @@ async def test_the_children_after_a_loser_wait_until_it_has_the_name(
             self.continue_with("connect")
 
         async def handle_continue(self, info: object) -> None:
-            await sim.node("n2").kernel.call("database", "ping", (), {}, 5)
+            await sim.node("n2").lowlevel.kernel.call("database", "ping", (), {}, 5)
 
     starts: list[object] = []
     first, *_ = await winners(sim)

@@ -39,7 +39,7 @@ def test_on_lost_does_not_apply_to_a_claim_that_was_lost_before_it_was_returned(
             else:
                 assert isinstance(call.exception(), ClaimLost)
                 assert await names["a"].whereis("x") is None
-            assert got == [] and not names.nodes["c"].kernel.has_ended(pid)
+            assert got == [] and not names.nodes["c"].lowlevel.kernel.has_ended(pid)
 
     run(main())
 

@@ -54,7 +54,7 @@ def test_a_new_owner_does_not_wait_for_the_end_of_thousands_of_others():
     name = NAMES[-1]
 
     async def steps(node):
-        codec, runtime = node.kernel.codec, node.runtime
+        codec, runtime = node.lowlevel.kernel.codec, node.lowlevel.runtime
         backend = MemoryBackend(Timing.lan(), runtime.entropy)
         old, new = (backend.connect(one, 1, runtime.clock) for one in ("old", "new"))
         await turns_until(lambda: old.session.id and new.session.id)
@@ -91,7 +91,7 @@ def test_the_listener_hears_of_a_new_owner_only_with_the_class_and_the_assignmen
     name, heard = encode_name("x"), []
 
     async def steps(node):
-        codec, runtime = node.kernel.codec, node.runtime
+        codec, runtime = node.lowlevel.kernel.codec, node.lowlevel.runtime
         store = MemoryBackend(Timing.lan(), runtime.entropy).connect("host", 1, runtime.clock)
         await turns_until(lambda: store.session.id)
         records = owned(codec, name, store)

@@ -183,10 +183,12 @@ def test_hundreds_of_singletons_that_wait_for_ever_do_not_prolong_each_others_ti
 
 def test_a_process_that_waits_in_the_run_queue_does_not_count_as_busy_with_a_message() -> None:
     async def drained(node: Node) -> bool:
-        last, *others = [start_held(node.kernel, Costly, lambda: True, lambda: 60.0)[1] for _ in range(20)]
+        last, *others = [
+            start_held(node.lowlevel.kernel, Costly, lambda: True, lambda: 60.0)[1] for _ in range(20)
+        ]
         for control in others:
             control.submit(Costly.hand_over)
-        return await last.drained(node.runtime.clock, 1.0)
+        return await last.drained(node.lowlevel.runtime.clock, 1.0)
 
     async def main() -> None:
         async with Simulation(nodes=1) as sim:

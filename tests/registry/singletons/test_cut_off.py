@@ -386,11 +386,11 @@ def test_a_reference_that_is_used_before_the_first_session_waits_for_the_present
     async def main() -> None:
         async with Singles("ab") as singles:
             known = await singles["a"].get(Name(Ledger, "x"), pin=singles.full("b"))
-            sent = singles.nodes["a"].kernel.codec.encode(known)
+            sent = singles.nodes["a"].lowlevel.kernel.codec.encode(known)
             await singles.runs_on("x", "b")
             await singles.open("c")
             assert not singles.stores["c"].session.valid() and singles["c"].status_of("x") is not None
-            ref = singles.nodes["c"].kernel.codec.decode(sent)
+            ref = singles.nodes["c"].lowlevel.kernel.codec.decode(sent)
             messages = Messages(monkeypatch)
             ref.cast(Ledger.add, 1)
             assert messages.sent(Envelope) == []

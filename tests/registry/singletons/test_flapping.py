@@ -212,7 +212,7 @@ def test_a_state_that_is_being_saved_while_the_session_ends_is_not_forgotten() -
             n2 = sim.node("n2")
             process = n2.singletons.pid_of("tally")
             assert process is not None
-            n2.kernel.stop_process(process, "kill")
+            n2.lowlevel.kernel.stop_process(process, "kill")
             await sim.run_for(1.5)
             sim.heal()
             await settled(sim)
@@ -446,7 +446,7 @@ def test_a_new_owner_waits_only_once_for_a_node_that_it_cannot_reach() -> None:
             await ref.call(Tally.mark, "a")
             one = sim.node("n1")
             earlier = tuple(Missing(fence, sim.full("n2"), 0) for fence in (1, 2, 3))
-            key, codec = HISTORIES + encode_name("tally"), one.kernel.codec
+            key, codec = HISTORIES + encode_name("tally"), one.lowlevel.kernel.codec
             history = replace(decode_history(codec, one.store.peek(key).value), missing=earlier)
             await one.store.txn([], [Put(key, encode_history(codec, history))])
             sim.cut("n2", "n3")

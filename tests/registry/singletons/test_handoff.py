@@ -439,7 +439,7 @@ def test_what_was_given_up_with_its_state_is_not_parked_too() -> None:
             assert singles["a"].parked() == 0, "otherwise the next owner would get it twice"
             assert singles.fence("x") == 0
             item = singles.backend.machine.get(b"sh/" + encode_name("x"))
-            assert not decode_history(singles.nodes["a"].kernel.codec, item).lacks(fence)
+            assert not decode_history(singles.nodes["a"].lowlevel.kernel.codec, item).lacks(fence)
 
     run(main())
 
@@ -576,7 +576,7 @@ def test_a_node_stays_until_a_caller_that_came_after_the_move_knows_the_new_owne
 
 class Naps(Ledger):
     async def nap(self) -> None:
-        await sleep(self.node.runtime.clock, 3.0)
+        await sleep(self.node.lowlevel.runtime.clock, 3.0)
 
 
 @pytest.mark.parametrize(

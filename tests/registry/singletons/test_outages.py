@@ -188,7 +188,10 @@ def test_a_state_counts_once_if_a_late_checkpoint_arrives_while_its_owner_renews
 
 def stored(cluster: Singles) -> object:
     """The state in the checkpoint of `x`."""
-    codec, item = cluster.nodes["a"].kernel.codec, cluster.backend.machine.get(CHECKPOINTS + encode_name("x"))
+    codec, item = (
+        cluster.nodes["a"].lowlevel.kernel.codec,
+        cluster.backend.machine.get(CHECKPOINTS + encode_name("x")),
+    )
     assert item is not None
     return codec.decode(decode_checkpoint(codec, item).data)
 

@@ -145,7 +145,7 @@ def test_a_node_that_starts_with_an_old_copy_of_the_store_learns_of_a_removal(ho
     async def main() -> None:
         async with Singles("ab") as singles:
             ref = await singles["a"].get(LEDGER)
-            sent = singles.nodes["a"].kernel.codec.encode(ref)
+            sent = singles.nodes["a"].lowlevel.kernel.codec.encode(ref)
             await singles.open("c")
             singles.stores["c"].disconnect()
             await singles.soon(singles["a"].remove("x"))
@@ -156,7 +156,7 @@ def test_a_node_that_starts_with_an_old_copy_of_the_store_learns_of_a_removal(ho
                 singles.heal("c")
                 assert await singles.soon((await singles.soon(getting)).call(Ledger.add, 1)) == 1
             else:
-                late = singles.nodes["c"].kernel.codec.decode(sent)
+                late = singles.nodes["c"].lowlevel.kernel.codec.decode(sent)
                 singles.heal("c")
                 with pytest.raises(NoProcess, match="was removed"):
                     await singles.soon(late.call(Ledger.add, 1))
@@ -187,10 +187,10 @@ def test_a_reference_that_arrives_after_the_removal_says_so_too() -> None:
     async def main() -> None:
         async with Singles() as singles:
             ref = await singles["a"].get(LEDGER)
-            sent = singles.nodes["a"].kernel.codec.encode(ref)
+            sent = singles.nodes["a"].lowlevel.kernel.codec.encode(ref)
             await singles.soon(singles["a"].remove("x"))
             await singles.clock.pass_time(5.0)
-            late = singles.nodes["c"].kernel.codec.decode(sent)
+            late = singles.nodes["c"].lowlevel.kernel.codec.decode(sent)
             with pytest.raises(NoProcess, match="was removed"):
                 await singles.soon(late.call(Ledger.add, 1))
 
@@ -248,7 +248,7 @@ class Failing(Ledger):
         try:
             await asyncio.Event().wait()
         finally:
-            await sleep(self.node.runtime.clock, 0.5)
+            await sleep(self.node.lowlevel.runtime.clock, 0.5)
             Failing.working = False
 
 

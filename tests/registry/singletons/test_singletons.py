@@ -101,8 +101,8 @@ def test_a_reference_that_was_given_to_another_node_outlives_the_node_it_came_fr
         async with Singles() as singles:
             await singles["a"].get(LEDGER, pin=singles.full("c"))
             ref = await ledger(singles, "a")
-            sent = singles.nodes["a"].kernel.codec.encode(ref.within(1.0))
-            there: Ref[Ledger] = singles.nodes["b"].kernel.codec.decode(sent)
+            sent = singles.nodes["a"].lowlevel.kernel.codec.encode(ref.within(1.0))
+            there: Ref[Ledger] = singles.nodes["b"].lowlevel.kernel.codec.decode(sent)
             own = await ledger(singles, "b")
             assert there == own and hash(there) == hash(own) and there.pid.node == singles.full("b")
             assert there != await ledger(singles, "b", "another")
@@ -134,7 +134,7 @@ def test_whoever_sends_more_than_can_wait_for_an_owner_is_told_and_nothing_is_lo
             assert sent == 100
             with pytest.raises(MailboxFull):
                 await ref.call(Ledger.add, 1)
-            patient = asyncio.create_task(singles.nodes["a"].kernel.send_patiently(ref.pid, "later"))
+            patient = asyncio.create_task(singles.nodes["a"].lowlevel.kernel.send_patiently(ref.pid, "later"))
             await singles.until(patient.done)
             await patient
             assert await ref.call(Ledger.add, 0) == sent

@@ -525,7 +525,7 @@ def test_entities_that_the_release_has_stored_are_listed_shown_and_deleted(kind,
             entities = node.entities(Ledger)
             assert {key async for key in entities} == {"ada", 7}
             assert (await entities.show(7)).state == {"accounts": AFTER}
-            [counted] = await node.admin.run("entity_classes", True)
+            [counted] = await node.lowlevel.admin.run("entity_classes", True)
             assert (counted["class"], counted["count"], node.singletons.partitions()) == ("ledger", 2, [])
             assert await entities.delete(7)
             assert [(one.key, one.value) async for one in entities.each(Ledger.read)] == [("ada", AFTER)]

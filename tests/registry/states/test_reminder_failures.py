@@ -34,7 +34,7 @@ class Timer(Singleton[None], name="timer"):
         return list(await self.list_reminders())
 
     def ring(self) -> None:
-        self.begun.append(self.node.runtime.clock.wall())
+        self.begun.append(self.node.lowlevel.runtime.clock.wall())
 
     async def hang(self) -> None:
         self.ring()

@@ -94,7 +94,7 @@ def test_deliveries_that_are_due_together_share_writes_that_fit(
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, exports=[Alarm]) as sim:
             node = sim.node("n1")
-            at = datetime.fromtimestamp(node.runtime.clock.wall() + 10, UTC)
+            at = datetime.fromtimestamp(node.lowlevel.runtime.clock.wall() + 10, UTC)
             keys = list(islice((key for key in count() if hash64(encode_name(key)) % PARTITIONS == 0), 48))
             for key in keys:
                 await node.entity(Alarm, key).call(Alarm.set, at)

@@ -62,7 +62,7 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
     if address is None:
         async with Node("a@127.0.0.1", cookie="a cookie for tests", tune_gc=False) as node:
             await node.ready()
-            yield CoordinationStates(node.store, TxnGroups(node.store, node.runtime.clock))
+            yield CoordinationStates(node.store, TxnGroups(node.store, node.lowlevel.runtime.clock))
         return
     if address == "voters":
         with tempfile.TemporaryDirectory() as folder:

@@ -199,7 +199,7 @@ def test_a_replica_below_the_floor_copies_only_if_no_other_has_what_it_missed(tr
                 if "damaged" in trouble:
                     sim.disk(short).database().executescript("UPDATE tail SET records = x'90'")
                 elif "old" in trouble:
-                    del sim.node(short).kernel.services[voters._TAIL]
+                    del sim.node(short).lowlevel.kernel.services[voters._TAIL]
                 elif "down" in trouble:
                     sim.crash(short)
             caplog.clear()

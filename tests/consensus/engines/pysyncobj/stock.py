@@ -40,7 +40,7 @@ class Replica:
     def __init__(self, node: Node, names: list[str], stream: Stream) -> None:
         library: Any = load_algorithm()
         library.__dict__.update(
-            monotonicTime=node.runtime.clock.monotonic,
+            monotonicTime=node.lowlevel.runtime.clock.monotonic,
             random=SimpleNamespace(random=lambda: stream.uniform(0.0, 1.0)),
             createPoller=lambda _: SimpleNamespace(poll=lambda _: None),
         )
@@ -109,7 +109,7 @@ class Replica:
 
         getattr(self.dictionary, method)(*args, callback=answered)
         try:
-            async with timeout(self._node.runtime.clock, PATIENCE_S):
+            async with timeout(self._node.lowlevel.runtime.clock, PATIENCE_S):
                 result, reason = await done
         except TimeoutError:
             return "info", {"error": "no reply"}

@@ -106,7 +106,7 @@ def test_a_failed_task_raises_the_original_exception_where_it_is_awaited(play: P
         for _ in range(2):
             with pytest.raises(ValueError, match="no luck"):
                 await task
-        assert node.kernel.crashes == 1
+        assert node.lowlevel.kernel.crashes == 1
 
     play.one(main)
 
@@ -916,7 +916,7 @@ def test_a_task_of_a_process_that_has_ended_never_begins(
 
         owner = node.spawn(nothing)
         await turns()
-        task = await Tasks(node.kernel, owner=owner).run(line)
+        task = await Tasks(node.lowlevel.kernel, owner=owner).run(line)
         with pytest.raises(CalleeExited) as caught:
             await task
         assert caught.value.reason == "noproc"
