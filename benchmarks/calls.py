@@ -27,8 +27,7 @@ from unittest.mock import patch
 from pydantic import BaseModel
 
 import quorate
-from quorate.core import ProcessConfig
-from quorate.core.runtime.real import RealClock
+from quorate.core import ProcessConfig, RealClock
 
 from .site import free_ports
 from .worker import COOKIE

@@ -9,8 +9,7 @@ import quorate
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.site import Site, Voters, Worker, free_ports
 from benchmarks.worker import COOKIE, LIMIT_S, Host, TurnMeter, until
-from quorate.core import NodeName
-from quorate.core.runtime.real import RealNetwork, real_runtime
+from quorate.core import NodeName, RealNetwork, real_runtime
 from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 
 from .messages import SMALL, Server, call_us, start_server

@@ -184,8 +184,3 @@ def end_call() -> None:
     database = sys.modules.get("django.db")
     if database is not None and sys.modules["django.conf"].settings.configured:
         database.connections.close_all()  # as Django does after a request
-
-
-def can_guard() -> bool:
-    """Whether this system has process groups, and an interpreter to start."""
-    return os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from .guarded_child import unleased
 from .interpreter import Interpreter
 from .ports import Child
-from .program import can_guard
+from .real import can_guard
 
 GRACE_S = 2.0  # for the `finally` blocks of a function that is stopped
 _LABEL = "worker of a runner"

@@ -22,7 +22,8 @@ from pathlib import Path
 from quorate.core import ConfigError
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.guarded_child import PASSED, python
-from quorate.core.runtime.program import IN_CHILD, can_guard
+from quorate.core.runtime.program import IN_CHILD
+from quorate.core.runtime.real import can_guard
 from quorate.core.values.exports import name_of_module
 
 from . import keeper, kept_log
