@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from quorate.consensus import Store
 from quorate.core import BackgroundTasks
@@ -15,15 +14,12 @@ from .name_ref import NameRouter
 from .singleton_names import SingletonNames
 from .strong import StrongNames
 
-if TYPE_CHECKING:
-    from .registry import Registry
-
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
-class RegistryLowLevel:
+class RegistryLowLevel[R]:
     """`node.registry.lowlevel`: what the node and its monitoring need, and applications do not. All namespaces share it.
 
-    `in_namespace(name)` returns the registry of a namespace.
+    `in_namespace(name)` returns the `Registry` of a namespace, whose type is `R`.
     """
 
     store: Store
@@ -35,7 +31,7 @@ class RegistryLowLevel:
     groups: Groups
     replicator: Replicator
     tasks: BackgroundTasks
-    in_namespace: Callable[[str], "Registry"]
+    in_namespace: Callable[[str], R]
 
     def lost_count(self) -> int:
         """For the harness: how many strong claims this node has lost."""
