@@ -10,7 +10,7 @@ nothing. Nor does a node that closes, whose threads may still run: it deletes it
 
 During outside work (`lifelines.py`) the node changes its own file. It restores the file one lease after that work, because a fork
 has a copy of the lease, and cancelled work may still be cleaning up. A `shared` file is never suspended: SQLite promises an
-immediate takeover, and nodes of 0.4.0 would not see the change.
+immediate takeover.
 """
 
 import logging

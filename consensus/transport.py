@@ -15,11 +15,8 @@ import crc32c
 
 from quorate.core import DecodeError, pack, unpack
 
-RAFT_CLOCK = "raft clock"
-"""The feature of a node that can decode a clock in the reply to a Raft heartbeat."""
-
-LEAVING = "leaving"
-"""The feature of a node that can decode the message `Leaving`."""
+FEATURES = "raft clock", "leaving"
+"""Nodes of 0.7.0 send the clock in the reply to a heartbeat, and the message `Leaving`, only to a peer that states these."""
 
 _CHECKSUM_BYTES = 4
 _RESIDUE = 0x48674BC7  # the CRC32C of any bytes followed by their own CRC32C
@@ -44,10 +41,6 @@ class Transport(Protocol):
 
     def linked(self) -> Collection[str]:
         """The nodes that are connected now."""
-        ...
-
-    def supports(self, peer: str, feature: str) -> bool:
-        """Whether `peer` is connected, and its version has this feature."""
         ...
 
     def elsewhere(self) -> Mapping[str, bytes]:

@@ -50,7 +50,7 @@ def counter_of(node: Node) -> Callable[[], dict[str, Any]]:
 
 
 async def ask_counts(node: Node, server: str) -> dict[str, Any]:
-    """Return the counts of another node. Raises `QuorateError` if it is down, or is an earlier release."""
+    """Return the counts of another node. Raises `QuorateError` if it is down."""
     counts: dict[str, Any] = await node.lowlevel.kernel.call(node_itself(server), SERVICE, (), {}, ANSWER_S)
     return counts
 

@@ -20,7 +20,7 @@ from quorate.consensus.engines.sql.port import Identity, LogDatabase
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.session_keeper import Holder
 from quorate.consensus.store import SessionInfo
-from quorate.consensus.transport import LEAVING, RAFT_CLOCK
+from quorate.consensus.transport import FEATURES
 from quorate.core import (
     Address,
     Channel,
@@ -224,7 +224,7 @@ def features_of(setup: StoreSetup, timing: Timing) -> frozenset[str]:
     where = "the cluster itself" if isinstance(engine, str) else f"etcd at {engine.prefix.decode()}"
     if setup.database is not None:
         where = "a database"  # nodes may know it by different addresses
-    return frozenset({pace, RAFT_CLOCK, LEAVING, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
+    return frozenset({pace, *FEATURES, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
 
 
 def warn_of_peer(name: str, own: frozenset[str], peer: Peer, setup: StoreSetup) -> None:
@@ -439,10 +439,6 @@ class _Wire:
 
     def linked(self) -> Collection[str]:
         return self._links.connected()
-
-    def supports(self, peer: str, feature: str) -> bool:
-        found = self._links.peer(peer)
-        return found is not None and feature in found.features
 
     def elsewhere(self) -> Mapping[str, bytes]:
         problems = self._links.problems()

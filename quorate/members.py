@@ -22,7 +22,7 @@ class Member:
 
     While it is `draining`, it gets no singletons, and gives away those that it has. While it is `cordoned`, it keeps them.
     While it is `isolated`, the nodes that serve cannot reach it, and it gives away the objects that others call.
-    `library` is its version of Quorate, or "" before 0.4.0. The other fields are the arguments of its `Node`.
+    `library` is its version of Quorate. The other fields are the arguments of its `Node`.
     """
 
     node: str

@@ -169,11 +169,8 @@ Message: TypeAlias = (
 _TERM_AND_COUNT = attrgetter("term", "count")
 
 
-def encode(message: Message, with_clock: bool = True) -> list[object]:
-    """The message as a list of integers, booleans, strings, bytes and lists.
-
-    Earlier versions cannot decode a `HeartbeatReply` that is encoded `with_clock`.
-    """
+def encode(message: Message) -> list[object]:
+    """The message as a list of integers, booleans, strings, bytes and lists."""
     term, round_ = message.term, message.round
     match message:  # patterns that capture fields would take several times as long
         case AppendRequest():
@@ -185,9 +182,7 @@ def encode(message: Message, with_clock: bool = True) -> list[object]:
         case Heartbeat():
             return [5, term, round_, message.commit_index]
         case HeartbeatReply():
-            if with_clock:
-                return [10, term, round_, message.commit_index, message.applied_index, message.clock_ms]
-            return [6, term, round_, message.commit_index, message.applied_index]
+            return [10, term, round_, message.commit_index, message.applied_index, message.clock_ms]
         case VoteRequest():
             return [1, term, round_, message.last_index, message.last_term, message.pre, message.transfer]
         case VoteReply():

@@ -1,6 +1,6 @@
-"""The `Terms` of a session, in the field `dir_id` of its opening and of snapshots. Earlier releases keep that field, and ignore it.
+"""The `Terms` of a session, in the field `dir_id` of its opening and of snapshots.
 
-They would close a holder's earlier sessions with the same `dir_id`, so it ends with the random part of the session's nonce.
+The field is unique, because it ends with the random part of the session's nonce.
 """
 
 import struct

@@ -35,7 +35,7 @@ class Ident:
 
     A node that `relays` carries connections of others, and accepts relayed links. A dialer asks it for that with `onward`, the name
     of the node that it wants. To that node, it names the relay in `via`. A connection that `moves` replaces a relayed lane of the link
-    with the `token`. That connection may be relayed too, if the peer `changes_relay`.
+    with the `token`. That connection may be relayed too, if the peer `relays`.
     """
 
     name: str
@@ -59,7 +59,6 @@ class Ident:
     onward: str = ""
     via: str = ""
     moves: bool = False
-    changes_relay: bool = False
 
     def encode(self) -> bytes:
         """Return the message as bytes."""
@@ -86,7 +85,7 @@ class Ident:
                 **({"onward": self.onward} if self.onward else {}),
                 **({"via": self.via} if self.via else {}),
                 **({"moves": True} if self.moves else {}),
-                **({"changes_relay": True} if self.changes_relay else {}),
+                **({"changes_relay": True} if self.relays else {}),  # nodes of 0.7.0 ask for it
             }
         )
 
@@ -118,7 +117,6 @@ class Ident:
             onward=_other_node(value, "onward"),
             via=_other_node(value, "via"),
             moves=value.get("moves") is True,
-            changes_relay=value.get("changes_relay") is True,
         )
 
 

@@ -1,6 +1,6 @@
 """Finds the tasks that cannot go on before a future is done.
 
-Before Python 3.14, asyncio has no API for this, and since then it does not tell a wait for all from a wait for any. So this module reads
+asyncio's graph of tasks does not tell a wait for all from a wait for any. So this module reads
 the callbacks that asyncio itself adds to a future. A callback that it does not know counts as no wait, which never fails a call.
 """
 
@@ -82,7 +82,7 @@ def _woken_by(callback: Any, future: object, *, endless: bool) -> Iterable[objec
     match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
         case _, {"timeout_handle": timer} | {"_timeout_handle": timer} if endless and timer is not None:
             return []
-        case "_release_waiter", _:  # `wait_for`, before Python 3.12
+        case "_release_waiter", _:
             return list(callback.args)
         case "_inner_done_callback", _ if endless and isinstance(future, asyncio.Task):
             return []

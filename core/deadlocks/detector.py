@@ -1,7 +1,7 @@
 """Searches for deadlocks while calls of this node's processes wait long. The shell of `search_machine.py`.
 
 A node runs one search at a time, for all its servers together. It then rests in proportion to the work, so under overload searches
-become rarer. A search asks each node one question at a time. A node that gives no answer, such as one of an earlier release, is left
+become rarer. A search asks each node one question at a time. A node that gives no answer is left
 out for a while. A cycle through it ends by a timeout.
 
 A question and its answer are lists of pages, so that they can be encoded in slices. A page is an encoded list of rows, to which a later

@@ -80,7 +80,7 @@ class Kubernetes(Discovery):
         context = None
         if self._api.startswith("https:"):
             context = ssl.create_default_context(cafile=self._account / "ca.crt")
-            # Python 3.13 sets this flag, and then refuses the CAs of older clusters, which have no key identifiers.
+            # Python sets this flag, and then refuses the CAs of older clusters, which have no key identifiers.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         # Clusters exempt their API from a proxy by a network in `$NO_PROXY`, which urllib does not understand.
         return build_opener(ProxyHandler({} if self._own_api else None), HTTPSHandler(context=context))

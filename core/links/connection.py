@@ -240,7 +240,7 @@ class Connection(asyncio.Protocol):
     def use(self, transport: asyncio.Transport) -> None:
         """Write to this transport from now on."""
         self._transport = transport
-        # Only uvloop's does. That of asyncio joins the pieces, or, in early releases of 3.12, never pauses the writer.
+        # Only uvloop's does. That of asyncio joins the pieces.
         # A user's wrapper or subclass may depend on seeing each `write`.
         self._gathers = type(transport).__module__ == "uvloop.loop"
 

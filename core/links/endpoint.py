@@ -96,7 +96,6 @@ class Endpoint:
             on_demand=self.on_demand,
             description=self.description,
             relays=self.config.relay,
-            changes_relay=self.config.relay,
         )
 
     def may_relay_to(self, name: str) -> bool:

@@ -222,12 +222,10 @@ class Parent:
 
     def __init__(self) -> None:
         self.stop_hint = ""
-        # A parent of an earlier release passes no third one. It starts this code if the files have changed under it.
-        channel, log, *self._wanted = map(int, os.environ.pop(PASSED).split())
-        for fd in (channel, log, *self._wanted):
+        channel, log, self._wanted = map(int, os.environ.pop(PASSED).split())
+        for fd in (channel, log, self._wanted):
             os.set_inheritable(fd, False)
-        for fd in self._wanted:
-            os.set_blocking(fd, False)
+        os.set_blocking(self._wanted, False)
         self._socket = socket.socket(fileno=channel)
         self._socket.setblocking(True)
         self._incoming = self._socket.makefile("rb")
@@ -297,8 +295,7 @@ class Parent:
 
     def _is_wanted(self) -> bool:
         try:
-            for fd in self._wanted:
-                os.read(fd, 1)
+            os.read(self._wanted, 1)
         except OSError as error:
             return isinstance(error, BlockingIOError)
         return False

@@ -23,7 +23,7 @@ Messages are lists, to which a later version may append fields:
     doubt    only from a producer up to 0.7.0, before its reply: why the items that it skips may be new; or empty
     credit   the position and the bytes at which the outlet has to wait
 
-The producer sets `life` and `digests` with its items. The consumer names the last ones when it opens another channel. 0.4.0 has no digests.
+The producer sets `life` and `digests` with its items. The consumer names the last ones when it opens another channel.
 """
 
 import asyncio

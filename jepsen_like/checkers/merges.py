@@ -391,7 +391,7 @@ class _Trail:
         for handed, changes in node.handed if node.has_disk else ():
             if "cause" in handed.value and self._has_reached_disk(
                 handed, note
-            ):  # earlier releases noted none
+            ):  # a saved run may have no cause
                 node.on_disk |= changes
         for pulse, changes in node.leaseless if node.has_disk else ():
             if self._has_reached_disk(pulse, note):

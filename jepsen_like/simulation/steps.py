@@ -140,7 +140,7 @@ class Steps(LoopThread):
 def _outside_of_running_loop() -> Iterator[None]:
     """Sets aside the loop and the task of an `async def` test, so that another loop can run in this thread.
 
-    From Python 3.14 on, the current task belongs to the thread, and no task of any loop can run until it has left.
+    The current task belongs to the thread, and no task of any loop can run until it has left.
     """
     loop = events._get_running_loop()
     task = asyncio.current_task(loop) if loop is not None else None

@@ -5,8 +5,8 @@
     faults.choice(["n1", "n2"])
 
 Streams are independent: an additional draw for the network does not change the workload. With `record`, each draw is
-kept with its label, so that a test can see what was decided. Equal seeds give equal draws on every machine, with Python
-3.11 or later. The generator is Python's Mersenne Twister. Python keeps its `random` and `getrandbits` stable, and
+kept with its label, so that a test can see what was decided. Equal seeds give equal draws on every machine.
+The generator is Python's Mersenne Twister. Python keeps its `random` and `getrandbits` stable, and
 everything else is derived from these two.
 """
 

@@ -459,7 +459,7 @@ class HandoffWorkload(SingletonsWorkload):
         verdicts.append(_check_arrivals(history))
         if history.pairs("add"):
             verdicts.append(_check_tallies(history))
-        if history.pairs("add") and history.notes("pulse"):  # earlier releases did not record what this needs
+        if history.pairs("add") and history.notes("pulse"):  # a saved run may have no pulses
             verdicts.append(check_restarts(history))
         return [with_shapes(verdict, history) for verdict in verdicts], windows
 

@@ -157,7 +157,7 @@ async def _back_up_node(node: str | None, access: Access, write: Callable[[bytes
             await write_states(write, OF_VOTERS, pages(first, others))
             return machine
     output.say(
-        f"quorate: this backup lacks the states on the voters, because {node} runs Quorate 0.6.0 or older, or without "
+        f"quorate: this backup lacks the states on the voters, because {node} runs without "
         "--states voters. Ask another voter. Or copy the states of a ready one now, for `quorate restore --states-file`: "
         """sqlite3 DATA_DIR/states.db "VACUUM INTO 'states.backup'\"""",
         err=True,
@@ -420,7 +420,7 @@ def _check_left(contents: "Contents", left: "LeftStates", *, force: bool) -> Non
     """Raise `CommandFailed` if a directory that was not read may have the latest state of a singleton. Warn of other losses."""
     latest = _possibly_left(contents, latest=True, without=left.nodes)
     lacking = {node: names for node, names in latest.items() if node in contents.replicas}
-    # Nothing in the store says where the first release has parked states.
+    # A store of format 1 does not say where states are parked.
     unknown = left.damaged.union(contents.replicas if contents.is_format_1 else ()) - left.nodes
     if lacking or unknown:
         where = _listed(dict.fromkeys(unknown, ()) | lacking)
@@ -500,7 +500,7 @@ def check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
     """Raise `CommandFailed` if the store may lack the latest states of singletons. Warn if it may lack earlier ones."""
     if not force and contents.is_format_1:
         raise CommandFailed(
-            "nothing was copied, because this directory is of the first release, whose store does not say where states are "
+            "nothing was copied, because this directory has format 1, whose store does not say where states are "
             "parked. Start all nodes with this version, wait until their singletons run, and drain them at the same time. Or "
             "use `quorate restore` with all their directories. With --force, singletons continue from their last checkpoints"
         )

@@ -88,7 +88,7 @@ class BackupReader:
         if not mark:
             if uses_tables(contents.machine):
                 raise self._refused(
-                    "it lacks the states in the cluster's tables. It was cut short, or made by a version before 0.4.0"
+                    "it lacks the states in the cluster's tables. It was cut short, or made by a `quorate` command that does not know these tables"
                 )
             return Backup(contents)
         version = int.from_bytes(self._take(1), "big")

@@ -299,7 +299,7 @@ async def request(client: Client, op: str, args: object) -> Any:
     except RemoteError as error:
         if error.type_name == "ConfigError" and "has no operation" in error.text:
             raise ConfigError(
-                "that node runs an earlier release, which lacks this command: ask another with --node"
+                "that node is still starting, or its version of Quorate lacks this command: ask another with --node"
             ) from None
         raise
 

@@ -21,17 +21,9 @@ def load_all(option: str, texts: list[str]) -> list[Any]:
 
 
 def load_before_the_loop(option: str, texts: list[str]) -> None:
-    """Import the modules in `texts` while no event loop runs, as Python does. Raises `ConfigError`.
-
-    A module that needs a running loop is left to the later `load_all`, because earlier releases imported it there.
-    """
-    for text in texts:
-        try:
-            with no_programs():
-                load_all(option, [text])
-        except ConfigError as error:
-            if "no running event loop" not in str(error.__cause__):
-                raise
+    """Import the modules in `texts` while no event loop runs, as Python does. Raises `ConfigError`."""
+    with no_programs():
+        load_all(option, texts)
 
 
 @contextlib.contextmanager

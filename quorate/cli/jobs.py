@@ -107,7 +107,7 @@ def _row(one: dict[str, Any]) -> list[object]:
     if one["running_since"] and one["state"] != "running":
         state += ", still running"
     return [
-        output.listed(one, "singleton"),
+        one["listed"],
         one["job"] or "-",
         one["schedule"],
         state,
@@ -120,7 +120,7 @@ def _row(one: dict[str, Any]) -> list[object]:
 
 
 def _label(one: dict[str, Any]) -> str:
-    return " ".join(filter(None, (output.listed(one, "singleton"), one["job"])))
+    return " ".join(filter(None, (one["listed"], one["job"])))
 
 
 def _time(text: str | None) -> str:

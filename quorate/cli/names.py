@@ -41,7 +41,7 @@ def whereis(
     entry = _look_up(name, at, access)
     if "owner" in entry:  # a singleton, possibly without an owner yet
         facts = {key: entry.get(key) for key in _OF_SINGLETON}
-        entry = {"node": entry["owner"], **facts, "listed": output.listed(entry)}
+        entry = {"node": entry["owner"], **facts, "listed": entry["listed"]}
     if json:
         output.print_json(entry)
     else:
@@ -78,10 +78,6 @@ def release(
         raise CommandFailed(
             f"{name} is a singleton, so nothing was released. To restart it, use `quorate pause`, wait until "
             "`quorate whereis` says paused, and use `quorate resume`"
-        )
-    if "waiters" not in entry:
-        raise ConfigError(
-            "that node runs Quorate 0.5.0 or older, so nothing was released. Ask a newer one with --node"
         )
     seen, holder = entry["fence"], _process(entry)
     if fence not in (None, seen):
@@ -131,8 +127,7 @@ def _still_held(name: str, entry: Found, force: bool) -> str:
             f"{name} is still held: its holder was asked to give it up, but the block has not ended. {stop}. To free the "
             f"name while the block runs, use `quorate release {shlex.quote(name)} --fence {entry['fence']} --force`"
         )
-    old = " A holder that runs Quorate 0.5.0 or older cannot be forced." if entry["lock"] is None else ""
-    return f"{name} is still held, because its holder's node has not given it up. The claim may have ended.{old} {stop}"
+    return f"{name} is still held, because its holder's node has not given it up. The claim may have ended. {stop}"
 
 
 def _process(entry: Found) -> str:
@@ -143,7 +138,7 @@ def _process(entry: Found) -> str:
 
 def _print_holder(entry: Found) -> None:
     cells = {
-        "name": output.listed(entry),
+        "name": entry["listed"],
         "node": entry["node"] or output.why_nowhere(entry),
         "pid": entry.get("pid"),
         "fence": entry["fence"],

@@ -93,11 +93,6 @@ def console() -> Console:
     return PlainConsole() if sys.stdout.isatty() else PlainConsole(width=_PIPED_WIDTH)
 
 
-def listed(entry: Mapping[str, Any], key: str = "name") -> str:
-    """The name in a node's reply, in the form that commands take. Nodes of earlier releases send only `key`."""
-    return str(entry.get("listed", entry.get(key)))
-
-
 def some_names(names: Sequence[object]) -> str:
     """Return the first names, and the number of the others, for use in a sentence."""
     more = len(names) - _LISTED_NAMES
@@ -228,7 +223,7 @@ def _facts_of_trouble(one: Mapping[str, Any]) -> list[tuple[str, Any]]:
 
 
 def _print_names_and_classes(status: Mapping[str, Any]) -> None:
-    if rows := [[listed(one), one["node"], one["fence"]] for one in status["names"]]:
+    if rows := [[one["listed"], one["node"], one["fence"]] for one in status["names"]]:
         console().print()
         print_rows(("name", "held on", "fence"), rows, numbers=("fence",))
     if status["more_names"]:
@@ -255,7 +250,7 @@ def _facts_of_session(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
         session = f"waits for the store since {_utc(wait['since'])}, and so do the objects that may"
     facts = [("session", session)]
     if status.get("grace_s"):
-        why_not = ", but not in effect: a node of 0.6.0 uses the database, or this node stops"
+        why_not = ", but not in effect: a node older than 0.7.0 uses the database, or this node stops"
         facts.append(("grace", grace_text(status) + why_not * (not status["grace_in_effect_s"])))
     if wait and wait["state"] != "waiting":
         end = "the session has resumed" if wait["state"] == "resumed" else "the session was lost"
@@ -331,7 +326,7 @@ def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: boo
             )
         if item.get("cannot_move"):
             notes.append(f"cannot move: {item['cannot_move']}")
-        rows.append([listed(item), owner or nowhere, item.get("fence") or "", ", ".join(notes)])
+        rows.append([item["listed"], owner or nowhere, item.get("fence") or "", ", ".join(notes)])
     where = "runs on" if up_to_date else "last known on"
     print_rows(("singleton", where, "fence", ""), rows, numbers=("fence",))
 

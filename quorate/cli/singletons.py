@@ -69,7 +69,7 @@ def ensure(
 def _listed(name: str, at: At, access: Access) -> str:
     """Shows whether a name such as 18 was taken for text."""
     found = connect.ask(at, "whereis", name, access=access)
-    return output.listed(found) if isinstance(found, dict) else name
+    return str(found["listed"]) if isinstance(found, dict) else name
 
 
 def move(
@@ -158,7 +158,7 @@ def _hidden_states(at: At, access: Access) -> tuple[object, str]:
     """What the node's state store lacks, for JSON and as a sentence."""
     try:
         hidden = connect.ask(at, "hidden_states", access=access, timeout_s=ACCEPT_S)
-    except RemoteError as error:  # as from an earlier release
+    except RemoteError as error:
         return None, f"The node cannot count the states that this hides ({error})"
     assert isinstance(hidden, dict)
     parts = {

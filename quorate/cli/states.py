@@ -54,7 +54,7 @@ def move(
 
     The cluster stores no password. If the URL has one, first start each member with that URL in QUORATE_STATES_URLS.
 
-    From now on, idle partitions are released, also in a cluster that began before version 0.4.0.
+    From now on, idle partitions are released, also in a cluster that has kept their owners so far.
     """
     follower = _Follower(connect.chosen_node(at, access), access)
     status = run_command(follower.move(address := _address(to)))

@@ -14,7 +14,7 @@ from quorate.registry.records.troubles import JOB, OWNER, START
 
 from .alarms import judged, phrases
 from .node_names import short_names
-from .peers import TOO_OLD
+from .peers import NOT_OFFERED
 
 RECENT_S = 3600.0  # for which a lost node is mentioned, unless it is a voter
 STALLED_S = 3.0  # without a commit, while writes wait
@@ -40,19 +40,8 @@ Pulse = Mapping[str, Any]
 
 
 def best_informed(pulses: Iterable[Pulse]) -> Pulse:
-    """The node with the oldest live session, because it has seen the most. Without any, that with the latest copy of the store.
-
-    If there are pools, a node that knows of them comes first. One of an earlier version takes their runners for nodes.
-    """
-    return min(
-        pulses,
-        key=lambda one: (
-            not one["session"],
-            not one.get("pools"),
-            one["session"] or -one["revision"],
-            one["node"],
-        ),
-    )
+    """The node with the oldest live session, because it has seen the most. Without any, that with the latest copy of the store."""
+    return min(pulses, key=lambda one: (not one["session"], one["session"] or -one["revision"], one["node"]))
 
 
 @dataclass(frozen=True)
@@ -119,7 +108,7 @@ class Cluster:
             return WAITING
         if member is None and (pulse is None or not pulse["session"]):
             return "lost"
-        silent = not self.in_database and self.problems.get(node, TOO_OLD) != TOO_OLD
+        silent = not self.in_database and self.problems.get(node, NOT_OFFERED) != NOT_OFFERED
         if silent or (pulse is not None and not pulse["session"]):
             return "suspect"
         return next(
@@ -306,7 +295,7 @@ class Cluster:
     def _locks(self) -> Iterable[tuple[str, bool]]:
         """A long wait is only mentioned, because a program may wait for a lock as a standby."""
         pulses = (self.source, *self.pulses.values())
-        wait_s = max(one.get("lock_wait_s", 0.0) for one in pulses if one["session"])
+        wait_s = max(one["lock_wait_s"] for one in pulses if one["session"])
         if wait_s >= LOCK_WAIT_S:
             yield f"a caller has waited {age_text(wait_s)} for a lock", True
 

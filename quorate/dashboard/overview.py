@@ -93,7 +93,7 @@ class Overview:
             read_jobs(self._peer(_searcher(cluster)), query, self._names),
             read_pools(self._peer(cluster.source["node"]) if pool_count else None, query, self._names),
             entities.counts(),
-            read_troubles(self._explainer(cluster), entities, self._names, states=self._states),
+            read_troubles(self._peer(_searcher(cluster)), entities, self._names, states=self._states),
         )
         cluster = replace(
             cluster, jobs=jobs["census"], pools=pools["census"], entities=counts["classes"], troubles=troubles
@@ -194,14 +194,8 @@ class Overview:
     def _parked(self, cluster: Cluster) -> ParkedStates:
         return ParkedStates(cluster, self._peer, self._names)
 
-    def _explainer(self, cluster: Cluster) -> Peer | None:
-        """The node that is asked about troubles, outboxes and stories, unless all are too old for that."""
-        node = _searcher(cluster)
-        return self._peer(node) if "explains" in cluster.pulses.get(node, cluster.source) else None
-
     async def _story(self, cluster: Cluster, target: Target) -> Document | None:
-        peer = self._explainer(cluster)
-        return None if peer is None else await self._stories.read(peer, target)
+        return await self._stories.read(self._peer(_searcher(cluster)), target)
 
     async def _cluster(self, query: Query) -> Cluster | None:
         pulses: dict[str, Pulse] = {}
@@ -215,8 +209,6 @@ class Overview:
                 query.view == "nodes" or node in self._voters or address in self._seeds or not self._voters
             )
             answer = await self._peers[address].ask("pulse", True, fresh_s=FRESH_S if often else OTHERS_S)
-            if answer.current and answer.value.get("runner") and address not in self._seeds:
-                return  # a node of an earlier version has listed it
             if answer.current:
                 pulses[answer.value["node"]] = answer.value
                 if address in self._seeds:
@@ -284,8 +276,8 @@ class Overview:
 
     async def _with_messages(self, cluster: Cluster, data: Document, query: Query) -> Document:
         """Add the failing messages of the entity that is open, or else of all objects."""
-        peer, sender = self._explainer(cluster), self._entities(cluster).target(query.open)
-        return data | {"outbox": peer and await read_messages(peer, sender, self._names, states=self._states)}
+        peer, sender = self._peer(_searcher(cluster)), self._entities(cluster).target(query.open)
+        return data | {"outbox": await read_messages(peer, sender, self._names, states=self._states)}
 
     async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
         args = query.filter, query.order, query.offset, query.limit, not self._names.hidden
@@ -341,7 +333,7 @@ class Overview:
                 row["checkpoint_age_s"] = None if saved_at is None else int(answer.value["clock"] - saved_at)
 
     async def _view_names(self, cluster: Cluster, query: Query) -> Document:
-        able = [pulse for pulse in cluster.pulses.values() if "lock_wait_s" in pulse and pulse["session"]]
+        able = [pulse for pulse in cluster.pulses.values() if pulse["session"]]
         node = best_informed(able)["node"] if able else self._observer or cluster.source["node"]
         return await read_names(self._peer(node), query, self._names, states=self._states)
 
@@ -478,9 +470,8 @@ class Overview:
 
 
 def _searcher(cluster: Cluster) -> str:
-    """The node that is asked about jobs and entities. In a rolling upgrade, the best informed one may be too old for that."""
-    able = [pulse for pulse in cluster.pulses.values() if pulse.get("searches") and pulse["session"]]
-    able = [pulse for pulse in able if "explains" in pulse] or able
+    """The node that is asked about jobs, entities, troubles and stories."""
+    able = [pulse for pulse in cluster.pulses.values() if pulse["session"]]
     return str((best_informed(able) if able else cluster.source)["node"])
 
 

@@ -28,14 +28,13 @@ _STEPS: dict[str, tuple[str, str]] = {
 
 
 class ParkedStates:
-    """`peer(node)` is the connection to a node. Those of 0.5.0 and earlier are not asked."""
+    """`peer(node)` is the connection to a node."""
 
     def __init__(self, cluster: Cluster, peer: Callable[[str], Peer], names: Names) -> None:
         self._cluster = cluster
         self._peer = peer
         self._names = names
-        pulses = {cluster.source["node"]: cluster.source, **cluster.pulses}
-        self._pulses = {node: pulse for node, pulse in pulses.items() if "state_events" in pulse}
+        self._pulses = {cluster.source["node"]: cluster.source, **cluster.pulses}
 
     async def events(self) -> list[Row]:
         """The latest events of all objects, with the fields of `Cluster.event`."""

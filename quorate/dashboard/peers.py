@@ -26,7 +26,7 @@ URGENT = ("pulse", "cluster")  # these never wait
 # These wait for other nodes, so each has its own turns, and more time.
 SLOW = ("jobs", "names", "entity_counts", "entity_keys", "entity", "pools", "troubles", "story")
 SLOW_REQUEST_S = 60.0
-TOO_OLD = "the node is still starting, or runs an older version of Quorate"
+NOT_OFFERED = "the node is still starting, or its version of Quorate lacks this view"
 
 
 @dataclass(slots=True)
@@ -131,7 +131,7 @@ class Peer:
             answer.error = CallTimeout(f"the node has not answered for {timeout_s:g} s")
         except QuorateError as error:
             unknown = isinstance(error, RemoteError) and "has no operation" in error.text
-            answer.error = QuorateError(TOO_OLD) if unknown else error.with_traceback(None)
+            answer.error = QuorateError(NOT_OFFERED) if unknown else error.with_traceback(None)
         finally:
             self._under_way -= 1
             answer.request, answer.took_s = None, self._clock.monotonic() - answer.asked_at

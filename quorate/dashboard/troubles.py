@@ -11,14 +11,10 @@ from .names import Names
 from .peers import Peer
 
 
-async def read_troubles(peer: Peer | None, entities: Entities, names: Names, *, states: bool) -> list[Row]:
-    """The text of an error that may quote a state is shown only with `states`. Without a `peer`, all nodes are too old."""
-    answer = (
-        None
-        if peer is None
-        else await peer.ask("troubles", states and not names.hidden, fresh_s=FRESH_S, rest_s=REST_S)
-    )
-    return [_row(one, entities, names) for one in (answer and answer.value) or ()]
+async def read_troubles(peer: Peer, entities: Entities, names: Names, *, states: bool) -> list[Row]:
+    """The text of an error that may quote a state is shown only with `states`."""
+    answer = await peer.ask("troubles", states and not names.hidden, fresh_s=FRESH_S, rest_s=REST_S)
+    return [_row(one, entities, names) for one in answer.value or ()]
 
 
 def _row(one: Mapping[str, Any], entities: Entities, names: Names) -> Row:

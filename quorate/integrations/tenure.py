@@ -4,7 +4,7 @@ The store keeps a `JobRecord` for each job, as for Quorate's own, so `quorate jo
 times. Only the owner of the name can write the time of the last run, and only a reset lowers it. So no run starts twice, and the next
 owner knows which runs are due. A run is lost if its owner dies after the record, and is never repeated.
 
-Earlier releases keep only that time, under another key. Both keys are written together.
+That time also has a key of its own, which is written together with the record. A store may have only that key.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ log = logging.getLogger("quorate.integrations")
 RETRY_S = 0.2
 LOOK_S = 60.0  # between two comparisons of the records with the clock, which may have been set
 AT_ONCE = 200  # records that are read in one turn of the loop
-UNKNOWN = "?"  # the declaration under which an earlier release has run a job
+UNKNOWN = "?"  # the declaration of a run that has only its time in the store
 _TIME = struct.Struct(">d")  # seconds since 1970
 _TRANSIENT = (NoQuorum, OutcomeUnknown, Overloaded)
 
@@ -79,7 +79,7 @@ class Tenure:
         self._node = node
         self._name = claim.key.removeprefix(NAMES)
         self._records: dict[str, tuple[JobRecord, int]] = {}  # with their revisions
-        self._earlier: dict[str, float] = {}  # the last runs under the keys of earlier releases
+        self._earlier: dict[str, float] = {}  # the times of the last runs that the records lack
         self._ahead: set[str] = set()  # the jobs whose records were reported
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 

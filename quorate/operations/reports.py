@@ -149,13 +149,13 @@ class Reports:
             "keys": status.keys,
             "session": status.session if left_s else 0,
             "session_left_s": left_s,
-            "wait": self._waits.last(),  # 0.6.0 has none
+            "wait": self._waits.last(),
             "voters": status.voters,
-            "searches": True,  # earlier versions know neither jobs nor entities
+            "searches": True,  # the operator's page of 0.7.0 asks for this
             "pools": count_pools(self._survey.directory.members.values()),
-            "explains": True,  # releases before 0.4.0 have neither outboxes, troubles nor stories
+            "explains": True,  # and for this
             "state_events": self._survey.keeper.site.reports.events.count,
-            "lock_wait_s": NameSurvey(self._parts.registry).longest_wait_s(),  # 0.5.0 has no view of names
+            "lock_wait_s": NameSurvey(self._parts.registry).longest_wait_s(),
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),

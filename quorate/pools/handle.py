@@ -316,7 +316,7 @@ class PoolRef:
     def _cancel_for(self, homes: list[Offshoots], slot: Slot, name: str) -> None:
         """Cancel work, and let the stop of its owner wait for the cleanup. The caller itself does not wait.
 
-        An error ends that wait too: the runner is out of reach, or has Quorate 0.5.0 and cannot tell.
+        An error ends that wait too: the runner is out of reach.
         """
         self._cancel(slot)
         kernel = self._kernel

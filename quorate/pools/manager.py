@@ -136,7 +136,7 @@ class Manager(Singleton[Any]):
             cluster, _, names = self._origin
             is_named = len(state) > 5 and any(one in names for one in state[5])
             return bool(state[3] == cluster and (state[4] in eras or is_named))
-        # An earlier release has written it. The revisions of an era begin at its number.
+        # This form of the checkpoint does not name its cluster. The revisions of an era begin at its number.
         item = self.node.store.peek(CHECKPOINTS + encode_name(manager_name(self._quorate_pool.name))).value
         return item is None or bool(item.mod_revision >= eras[0])
 

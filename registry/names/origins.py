@@ -1,10 +1,10 @@
 """The *origin* in the record of a name or a ticket: the host, the process id, whether it is a lock, and since when.
 
 An operator may be unable to reach a holder, and a client has no member record. So the name's own record says where to look.
-No decision about ownership depends on it. Records of 0.5.0 have no origin, and nor do those whose metadata leaves no room.
+No decision about ownership depends on it. A record may have no origin, as when its metadata leaves no room.
 
 The origin is the fifth and last field: the bytes of the host name, and then `_TAIL`. So a node reads it, and sets the time when it
-serves a ticket, without decoding the metadata. A node of 0.5.0 serves a ticket unchanged, so that age includes the wait.
+serves a ticket, without decoding the metadata.
 """
 
 from struct import Struct

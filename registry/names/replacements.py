@@ -11,7 +11,7 @@ begins again, unless a newer replacer has overtaken it. After a gap in its node'
 
 A *release* is such a request without a replacer, so the name goes to its first standby. A lock's name is deleted when its block has
 ended, or immediately if the release is *forced*. Even then, only the owner's node deletes it: no other node can know that the claim
-has ended. A node of 0.5.0 takes each release for a replacement, so it cannot be forced.
+has ended.
 """
 
 import asyncio
@@ -53,14 +53,13 @@ from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
 
 from .claim import Claim
-from .registration import Entry, RegistrationRequest, encode_record, fence_of, is_replaceable
+from .registration import Entry, RegistrationRequest, encode_record, fence_of
 from .removals import Removals
 
 BATCH = 120  # names in one request
 LOOK_S = 0.4  # between two checks that the replacers and their session are alive
 PRECEDENCE_S = 1.0  # for which a registration leaves a free name to a replacer
 RELEASE_S, LONGEST_RELEASE_S = 5.0, 60.0  # bounds of the default wait of a release
-TOO_OLD = "Its node runs Quorate 0.4.0, so it cannot be replaced. Upgrade that node, or stop the owner with `node.exit`"
 
 _REFUSED = (NoQuorum, Overloaded)
 _RELEASE, _FORCE = "release", "force"  # the fifth field of a request; a replacement has none
@@ -151,10 +150,6 @@ class Replacements:
                 newer = bid.newer if bid is not None and bid.fence != taken.fence else None
                 if newer is not None and newer in (taken.owner, self.replacer_of(key)):
                     raise
-                item = self._store.peek(key).value
-                if item is not None and fence_of(item) == taken.fence and not is_replaceable(item):
-                    self._kernel.limited_log.warning("%s. %s", taken, TOO_OLD)
-                    raise NameTaken(asked.term, taken.owner, taken.fence, TOO_OLD) from None
                 if not self._may_replace(asked, taken.fence):
                     late = NoQuorum(
                         f"this node had lost the store, and {taken.owner} has got the name {asked.term!r} meanwhile. That "
@@ -223,7 +218,7 @@ class Replacements:
         item, kernel, session = self._store.peek(key).value, self._kernel, self._store.session.id
         if not self._may_replace(asked, fence_of(item)):
             return None
-        if item is None or not session or self._names.watchers.closed or not is_replaceable(item):
+        if item is None or not session or self._names.watchers.closed:
             return None
         request = self._unsent.get((item.session, timeout_s))
         if request is None or item.session == session:  # one record tells whether another node is dead

@@ -6,7 +6,7 @@ the name is free, one transaction turns the ticket into the name's record. To it
 A node that releases a name serves the next ticket without waiting for the release, so both usually share a commit. After any
 other end of an owner, the first standby serves itself. Other registrations yield to the tickets that their node knows.
 
-Only fairness depends on tickets. Nodes of 0.4.0 ignore them, so they may overtake the queue, or wait until it is empty.
+Only fairness depends on tickets.
 """
 
 import asyncio

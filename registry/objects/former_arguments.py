@@ -42,7 +42,7 @@ class _Renamed(NoMessages):
 def former_digests(
     exports: Exports, method: object, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Iterator[bytes]:
-    """The digests that a call had under the other names of its types, and when 0.6.0 loaded its frozendicts as dicts."""
+    """The digests that a call had under the other names of its types, and with dicts for its frozendicts, as stored digests may have them."""
     call, used = by_position(method, name, args, kwargs), _Renamed(exports, {})
     with suppress(EncodeError):  # such as a reference, which only the node's codec can encode
         Codec(used).encode_call(*call)

@@ -3,7 +3,7 @@
 The owner of a job writes its record (`objects/job_machine.py` decides what). Commands only set flags in it, from any node. Each write is
 guarded by the revision that it is based on.
 
-A value is a list: pairs of an id and a time, and then the records by job. Only earlier releases make pairs.
+A value is a list: pairs of an id and a time, and then the records by job. Stored pairs are kept, but no new ones are made.
 """
 
 from collections.abc import Mapping
@@ -91,14 +91,14 @@ def owner_in(key: bytes, job: str) -> bytes:
 
 
 def encode_jobs(records: Mapping[str, JobRecord], earlier: Mapping[str, float] | None = None) -> bytes:
-    """`earlier` is what an earlier release has stored: up to which time each job has run, by its id."""
+    """`earlier` has the stored pairs: up to which time each job has run, by its id."""
     pairs = [part for pair in (earlier or {}).items() for part in pair]
     own = {job: [_plain(getattr(record, name)) for name in _FIELDS] for job, record in records.items()}
     return _CODEC.encode([*pairs, own])
 
 
 def decode_jobs(value: bytes) -> dict[str, JobRecord]:
-    """The records by job; none if an earlier release has written the value. Raises `DecodeError`."""
+    """The records by job; none if the value has only pairs. Raises `DecodeError`."""
     return decode_both(value)[0]
 
 

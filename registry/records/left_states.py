@@ -76,7 +76,7 @@ def possibly_left(
 ) -> dict[str, list[object]]:
     """`states_on_nodes` for all keys of a store, apart from the nodes `without`. Raises `DecodeError`.
 
-    An ownership does not count if its node has said that it has nothing of it, or hands nothing over. One of the first release
+    An ownership does not count if its node has said that it has nothing of it, or hands nothing over. One of format 1
     has no history, and counts as long as it has its record. A state that is deposited in the store does not count.
     """
     codec = Codec()

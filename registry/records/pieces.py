@@ -4,7 +4,7 @@
             the hash of the data, the index
     value:  the number of pieces, the length of the shard's name, that name, a part of the data
 
-The key depends on the data, so a late write changes nothing. Earlier releases do not read these records.
+The key depends on the data, so a late write changes nothing.
 """
 
 import struct

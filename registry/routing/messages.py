@@ -264,7 +264,7 @@ def teach(codec: Codec, exports: Exports) -> None:
         codec.extend(kind, Code.SINGLETON_MESSAGE, to_plain, _from_plain)
 
 
-OTHER, SENT, RETURNED, ANSWER = range(4)
+OTHER, SENT, RETURNED = range(3)
 
 
 def _to_plain(message: SingletonMessage) -> list[object]:
@@ -294,12 +294,10 @@ _PLAIN_KINDS = [*_HEAD, bytes]
 _DIRECT_KINDS = [*_CALL_KINDS, type(None), bytes, str]
 
 
-def _from_plain(plain: Any) -> SingletonMessage | DirectCall | Answer:
+def _from_plain(plain: Any) -> SingletonMessage | DirectCall:
     """Compares lists of types, because a `match` statement with patterns takes ten times as long."""
     kinds = list(map(type, plain)) if type(plain) is list else []
     form = plain[1] if len(kinds) > 1 else None
-    if form == ANSWER and [kinds[0], *kinds[2:5]] == ANSWER_KINDS:  # from 0.4.0
-        return [plain[0], *plain[2:5]]
     if form == SENT and kinds[:14] == _DIRECT_KINDS:
         return DirectCall(plain[:14])
     is_call = kinds[:11] == _CALL_KINDS

@@ -62,9 +62,8 @@ def test_a_module_is_imported_while_no_loop_runs(node, option, name) -> None:
     assert node("assert asyncio._get_running_loop() is None", option, name) == DONE
 
 
-@pytest.mark.parametrize("function", ["get_event_loop", "get_running_loop"])
-def test_a_module_that_keeps_the_loop_has_that_of_the_node(node, function) -> None:
-    assert node(f"loop = asyncio.{function}()") == DONE
+def test_a_module_that_keeps_the_loop_has_that_of_the_node(node) -> None:
+    assert node("loop = asyncio.get_event_loop()") == DONE
 
 
 @pytest.mark.parametrize("run", ["quorate.run", "asyncio.run"])

@@ -364,7 +364,7 @@ def test_the_warning_names_a_node_of_the_last_release_that_voids_the_grace(monke
             return sim.full("n2")
 
     old = simulate(main)
-    assert f"0.6.0 uses the database, as {old} does" in lines(caplog, "so its singletons stop")[0]
+    assert f"0.7.0 uses the database, as {old} does" in lines(caplog, "so its singletons stop")[0]
 
 
 @pytest.mark.parametrize("drain_s", [None, 5])

@@ -69,9 +69,6 @@ class Detours:
     def linked(self) -> Collection[str]:
         return self._transport.linked()
 
-    def supports(self, peer: str, feature: str) -> bool:
-        return self._transport.supports(peer, feature)
-
     def elsewhere(self) -> Mapping[str, bytes]:
         return self._transport.elsewhere()
 

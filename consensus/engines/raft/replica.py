@@ -40,7 +40,7 @@ from quorate.consensus.raft import (
     Snapshot,
     encode,
 )
-from quorate.consensus.raft.messages import AppendReply, HeartbeatReply
+from quorate.consensus.raft.messages import AppendReply
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import RaftStorage
 from quorate.consensus.storage.stats import LogStats, SyncTimes
@@ -94,7 +94,6 @@ class Replica:
     """Drives one `Raft` with its storage and state machine. All methods are for the loop's thread.
 
     `send(peer, payload)` passes a message to the network. It may drop the message, and must not raise.
-    `reads_clocks(peer)` says whether that peer can decode a clock in the reply to a heartbeat.
     """
 
     def __init__(
@@ -105,7 +104,6 @@ class Replica:
         machine: StoreMachine,
         clock: Clock,
         send: Callable[[NodeId, bytes], object],
-        reads_clocks: Callable[[NodeId], bool],
         listener: ReplicaListener,
         snapshot_after_bytes: int,
         random: Callable[[], float],
@@ -118,7 +116,6 @@ class Replica:
         self._applier = Applier(clock, machine, self._slice_applied, listener.on_swept, self.fail)
         self._clock = clock
         self._send = send
-        self._reads_clocks = reads_clocks
         self._listener = listener
         self._snapshot_after_bytes = snapshot_after_bytes
         self._random = random
@@ -411,8 +408,7 @@ class Replica:
         for peer, message in ready.messages:
             payload = packed.get(id(message))
             if payload is None:
-                with_clock = isinstance(message, HeartbeatReply) and self._reads_clocks(peer)
-                payload = packed[id(message)] = seal(encode(message, with_clock))
+                payload = packed[id(message)] = seal(encode(message))
             self._send(peer, payload)
         if ready.reads or ready.failed_reads:
             self._reads.answer(ready.reads, ready.failed_reads)

@@ -295,13 +295,12 @@ def _take_schemas(given: dict[str, str]) -> tuple[str, ...]:
 
 
 def _take_keepalive(given: dict[str, str]) -> TcpKeepalive | None:
-    """A value of 0 means the default. An invalid one is no error, because released programs may have it."""
+    """A value of 0 means the default."""
     names, values = ("keepalives_idle", "keepalives_interval", "keepalives_count"), list[int]()
     for name, default, largest in zip(names, TcpKeepalive(), LARGEST, strict=True):
         text = given.pop(name, "0")
         if not (re.fullmatch(r"[0-9]{1,5}", text) and int(text) <= largest):
-            log.warning("%s in the PostgreSQL URL is ignored. Use a whole number up to %d", name, largest)
-            text = "0"
+            raise ConfigError(f"{name} in the PostgreSQL URL must be a whole number up to {largest}")
         values.append(int(text) or default)
     return (
         None if given.pop("keepalives", "").lower() in ("0", "false", "no", "off") else TcpKeepalive(*values)

@@ -108,7 +108,7 @@ class SqliteLog:
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
-        name = sha256(f"{holder}/{creation}".encode()).digest()[:NAME_BYTES]  # where nodes of 0.4.0 look
+        name = sha256(f"{holder}/{creation}".encode()).digest()[:NAME_BYTES]  # where the other nodes look
         await self._log.run(lambda database: self.locks.hold(name, self._path))
         warn_of_reloader(self._path)
         self._changed = lambda: loop.call_soon_threadsafe(changed)

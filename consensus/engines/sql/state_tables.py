@@ -1,7 +1,7 @@
 """Tables for states that are made with the log, in the transaction that founds its cluster.
 
 So all nodes agree whether the cluster began with them, and only the first node needs the right to create tables. The head of such
-a log has the column `COLUMN`, which earlier releases ignore. The registry says what the tables are.
+a log has the column `COLUMN`. The registry says what the tables are.
 
 In PostgreSQL, the SQL of the views may have made the tables earlier. It marks them as `PREPARED`, and a founding takes them if they are unused.
 """

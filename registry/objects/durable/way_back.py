@@ -6,7 +6,7 @@ A caller may have read what an upgrade has set, and an earlier class also starts
 ask for a rollback. It names a time, because its nodes still run during the next deploy, and must leave that deploy's upgrades alone.
 
 Both an upgrade and its rollback are saved. Reminders and the outbox count as state, because their arguments belong to a version.
-Release 0.4.0 changes a state without deleting the part, which the digest shows. `kept_replies.py` lets the entries expire.
+A stored part may be older than the state's last change, which the digest shows. `kept_replies.py` lets the entries expire.
 """
 
 from collections.abc import Mapping

@@ -5,8 +5,8 @@
 
 The further away a page is, the wider it is. So the front names few pages, however many hints there are.
 
-The pages have an owner of their own in the state store, because earlier releases would list a further key of the partition as an
-entity. So no write has both a page and the front. A hint is written to its new place before it is deleted from the old one,
+The pages have an owner of their own in the state store, so that they are not among the keys of the partition's
+entities. So no write has both a page and the front. A hint is written to its new place before it is deleted from the old one,
 and the old place is anchored to the new one in between (`stores/losses.py`).
 """
 

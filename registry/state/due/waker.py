@@ -3,7 +3,7 @@
 At the time of its hint, an object gets a `Wake` as a message, which starts an entity. That is repeated until its state names a later
 time, or none (`agenda.py`). An object that runs has its own timers, so it gets the message only after `REVIEW_S`.
 
-A hint may be needless: a node of an earlier release may have deleted the entity. So the state is read before the entity is started,
+A hint may be needless: the store may have one for an entity that was deleted. So the state is read before the entity is started,
 unless this ownership has seen it.
 """
 

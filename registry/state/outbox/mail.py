@@ -31,7 +31,7 @@ def has_mail(parts: Parts) -> bool:
 
 
 def are_remains(parts: Parts) -> bool:
-    """A node of an earlier release begins a new life without removing the mark."""
+    """The mark alone does not prove it: a stored state may have both the mark and a new life."""
     return parts.get(LEFT) is not None and not parts.has_content()
 
 

@@ -22,8 +22,6 @@ It takes no turn of the receiver, so it passes the mailbox by.
     before 4   The sender touches, then the receiver. That serves all messages that were answered by then.
                If the receiver's claim has changed, they begin again.
     in 5       The receiver touches, and asks again.
-
-A receiver of 0.4.0 does not touch. It takes `TOUCH` for a wrong ticket, so it may answer the message instead.
 """
 
 from typing import NamedTuple

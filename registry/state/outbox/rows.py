@@ -5,7 +5,7 @@
 
 Each is a msgpack list of `VERSION` and the fields. A later release may append fields under the same version.
 
-The body of a mark `BEGUN` is empty, or the name of the declared error that followed a commit. Release 0.4.0 reads both as empty.
+The body of a mark `BEGUN` is empty, or the name of the declared error that followed a commit.
 Releases up to 0.7.0 have stored `BY_CALL` (`-`) if only calls to the method's own object had saved.
 """
 

@@ -8,7 +8,6 @@ Invariant: if a stored state has the part `DUE`, a hint for its key is stored, a
 state, or before it. It is made later, or deleted, at any time after the state.
 
 The part `EXPIRY` says when kept replies have to go, which starts no entity. It has a hint of its own, under `EXPIRING` and the key.
-Release 0.4.0 takes that name for an empty page, and deletes the hint at its time.
 """
 
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,8 @@
 The owner writes the record before each write that may add or empty a state, and names that key as the `doubt`. Writes of one owner run
 one at a time. So the other keys are exact whenever it crashes, and one load decides the doubt.
 
-The record counts only while the last write in the state store is by an ownership that it names. So it ends for good when a node of an
-earlier release writes, or the store is replaced. It begins only with a partition that has no states, and is dropped at `LIMIT_BYTES`.
+The record counts only while the last write in the state store is by an ownership that it names. So it ends for good when an owner
+writes without it, or the store is replaced. It begins only with a partition that has no states, and is dropped at `LIMIT_BYTES`.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

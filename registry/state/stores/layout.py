@@ -110,7 +110,7 @@ class Layout:
         if not self.is_split:
             return False
         if self.other.address == COORDINATION and self.other.is_of_kind(stored.store):
-            return True  # earlier releases store there without a number
+            return True  # such a record may have no number
         return (stored.move if stored.store else self.arrival()) == self.number
 
     def has_to_move(self, stored: Stored) -> bool:

@@ -7,7 +7,7 @@ A write is only as durable as the server makes it. So no request is sent until t
     quorate:{<owner>}:parts:<key>  a hash: the parts of one state; owner and key are in hex
 
 If its settings change later, Redis may evict any of these keys, so each vouches for the next. A missing hash is an empty state only if the set does not list
-it, and the set is whole. Earlier versions ignore the space, and write fences without it.
+it, and the set is whole. A stored fence may lack the space.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence

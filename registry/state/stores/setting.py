@@ -1,7 +1,7 @@
 """Which state store a cluster uses. A node with another one stores nothing, so the states are never split.
 
 The coordination store records the kind and the address. If a node has others, the states decide, because a database may have
-several addresses, and because earlier releases wrote no record:
+several addresses, and because a cluster may have states, but no record:
 
 * The cluster's store is of the kind that most owners have used, and has their fences.
 * While nothing is stored, it is that of the running nodes. If none uses one, the next node chooses.
@@ -102,7 +102,7 @@ class StatesSetting:
         if recorded and own in layout.outdated:
             return recorded
         if recorded is None and own.where == TABLES and used[CoordinationStates.name]:
-            # An earlier release has stored the first states. The tables are only a default, so all nodes follow this record.
+            # The first states were stored without a record. The tables are only a default, so all nodes follow this record.
             await self._store.txn([absent(SETTING)], [Put(SETTING, pack([CoordinationStates.name, "", 0]))])
             raise StoreError(
                 "the cluster keeps its states in the coordination store, which this node uses from now on"

@@ -3,7 +3,7 @@
 The journal is short, because each node holds it in memory. Without a tail, a restart under load would mean a copy of all rows.
 Records that all replicas have applied are forgotten, so a tail is long only while one of them is away.
 
-The tail is only a shortcut, so it may have gaps: after a copy, or where 0.3.0 has applied records, which ignores this table.
+The tail is only a shortcut, so it may have gaps, as after a copy.
 Each row names the revision before it, and its checksum covers the cluster. Reading ends at a gap, or at a row that is not intact.
 
 This is format 1. Another format has to change what the checksum covers, so that each version takes the other's rows for a gap.

@@ -9,7 +9,7 @@ The record is the fence of the owner `TENANT`, so every `StateStore` can keep it
 A *lasting* cluster keeps its store on disk, or in etcd. It is the tenant until another one calls `take`. A single node with its store
 in memory is a new cluster at each start. So it is the tenant only while it runs, and the next such node follows it.
 
-Earlier versions wrote no record. Their database goes to the lasting cluster whose own records name owners in it, even if a single
+A database may have states, but no record. It goes to the lasting cluster whose own records name owners in it, even if a single
 node has come first. A single node cannot prove that, so it reads without a trace, and writes only if nobody else does.
 
 A copy of the tenant's log has its id too. `lineage.py` tells them apart. Tables beside the log are copied with it, and need none of that.

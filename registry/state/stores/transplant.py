@@ -33,7 +33,7 @@ def uses_tables(machine: StoreMachine, log: object = None) -> bool:
         return names_tables(setting)
     if not (isinstance(log, HasBulk) and log.state_tables.founded):
         return False
-    return not any(Stored.decode(item).store for item in machine.range(STORED))  # by an earlier release
+    return not any(Stored.decode(item).store for item in machine.range(STORED))  # stored before the setting
 
 
 def name_of_tables(machine: StoreMachine) -> str:

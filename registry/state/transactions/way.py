@@ -111,7 +111,7 @@ def delivery_attempt() -> int:
     """Which attempt at a reminder, or at a message of `Ref.after_save`, is running. The first is 1. In any other code, it is 1.
 
     Attempts that have not reached the object count too. After a crash, the count of a message may fall back to one that was stored
-    earlier. It stays 1 while the cluster has a node of Quorate 0.4.0.
+    earlier.
     """
     return 1 if (way := running_way()) is None else way.failures + 1
 

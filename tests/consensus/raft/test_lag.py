@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.consensus.raft import Raft, Role, decode, encode
+from quorate.consensus.raft import Raft, Role, decode
 from quorate.consensus.raft.messages import HeartbeatReply
 
 from .harness import ELECTION_S, HEARTBEAT_S, Cluster, Packet
@@ -155,7 +155,6 @@ def test_a_delay_that_every_leader_has_deposes_each_replica_at_most_once(
     assert slow.cluster[leader].term > term
 
 
-def test_a_reply_for_an_earlier_version_has_no_clock() -> None:
-    encoded = encode(HeartbeatReply(3, 9, 4, 2, 1500), with_clock=False)
-    assert encoded == [6, 3, 9, 4, 2]
-    assert decode(encoded) == HeartbeatReply(3, 9, 4, 2, 0)
+def test_a_reply_may_have_no_clock() -> None:
+    """A voter of 0.7.0 sends it so on a detour."""
+    assert decode([6, 3, 9, 4, 2]) == HeartbeatReply(3, 9, 4, 2, 0)

@@ -10,9 +10,7 @@ import pytest
 from quorate.cli.certs import issue
 from quorate.core import TLS, LinkConfig, NodeName
 from quorate.core.links import relay
-from quorate.core.links.endpoint import Endpoint
 from quorate.core.links.link import Link
-from quorate.core.links.ways import Ways
 from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Channel
 
@@ -140,25 +138,6 @@ def test_another_node_takes_over_from_a_relay_that_stops(loop):
             assert via(a, b) == second.name
 
     run_on(loop, main())
-
-
-def test_a_peer_of_an_older_release_is_asked_to_move_only_to_the_direct_way(monkeypatch):
-    ident, tried = Endpoint.ident, []
-    monkeypatch.setattr(
-        Endpoint, "ident", lambda *args, **more: replace(ident(*args, **more), changes_relay=False)
-    )
-    monkeypatch.setattr(Link, "round_trip_s", lambda link: 20)
-    monkeypatch.setattr(Ways, "other_relay", lambda *args: tried.append(args))
-
-    async def main():
-        async with cut({}, {}) as (firewall, a, b, *_):
-            await linked(a, b)
-            await until(lambda: firewall.refused >= 5)
-            firewall.healed.set()
-            await until(lambda: not (via(a, b) or via(b, a)))
-            assert not tried
-
-    run_on("asyncio", main())
 
 
 def test_each_member_is_asked_in_turn_until_one_reaches_the_peer():

@@ -53,7 +53,7 @@ def test_mistakes_are_one_line_each(capsys: pytest.CaptureFixture[str]) -> None:
             (["top", "--node", nowhere], UNREACHABLE, "nothing listens"),
             (["ui", "--port", "0", "--node", nowhere], UNREACHABLE, "nothing listens"),
             (["ui", "--port", older.partition(":")[2]], FAILED, "Use another --port"),
-            (["top", "--node", older], FAILED, "older version"),
+            (["top", "--node", older], FAILED, "lacks this view"),
             (["top", "--node", "no port"], USAGE, "no port"),
             (["top", "rings"], USAGE, "there is no view 'rings'"),
             (["top", "ring", "--order", "name"], USAGE, "cannot be ordered"),

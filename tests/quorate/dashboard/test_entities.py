@@ -141,19 +141,3 @@ async def test_a_node_that_is_cut_off_delays_no_view_and_leaves_no_wrong_count(
         (chats,) = found["data"]["classes"]
         assert chats["count"] == 12 or chats["missing"]
     assert len(await keys(operator)) == 12
-
-
-@operated
-async def test_in_a_rolling_upgrade_a_node_that_knows_entities_is_asked(
-    sim: Simulation, operator: Operator
-) -> None:
-    await create(sim, Chat, "alice")
-    operations = sim.node(sim.short((await Operator(sim).read())["source"])).lowlevel.admin._operations
-
-    async def old_pulse(args: object, pulse: Any = operations["page.pulse"]) -> object:
-        return {key: value for key, value in (await pulse(args)).items() if key != "searches"}
-
-    operations["page.pulse"] = old_pulse
-    for op in ("jobs", "entity_counts", "entity_keys", "entity"):
-        del operations[f"page.{op}"]
-    assert await keys(operator) == [("Chat", "alice")] and (await operator.data("jobs"))["problem"] is None

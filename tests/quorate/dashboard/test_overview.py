@@ -576,4 +576,4 @@ async def reach(node: Node, peer: str) -> None:
 async def test_a_voter_of_an_earlier_version_counts_as_working(sim: Simulation, operator: Operator) -> None:
     del sim.node("b").lowlevel.admin._operations["page.pulse"]
     assert (await operator.says()).startswith("3 of 3 voters")
-    assert "older version" in (await operator.data("nodes"))["rows"][1]["problem"]
+    assert "lacks this view" in (await operator.data("nodes"))["rows"][1]["problem"]

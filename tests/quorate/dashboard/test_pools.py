@@ -4,7 +4,6 @@ import asyncio
 import json
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import pytest
@@ -28,10 +27,6 @@ MEMBERS = ("web", VIEWER)
 
 async def nap(seconds: float) -> None:
     await asyncio.sleep(seconds)
-
-
-async def answered(answer: object, _: object) -> object:
-    return answer
 
 
 def with_pool(test: Test) -> None:
@@ -142,24 +137,6 @@ def test_a_pool_without_a_manager_is_a_warning_and_has_no_figures() -> None:
         assert status["level"] == "warning" and "no answer from the manager of video" in status["text"]
         assert "video unknown - - - - - -" in " ".join((await Terminal(operator).shows("0")).split())
         assert not summed(sim)
-
-    with_pool(test)
-
-
-def test_the_first_look_through_a_node_of_an_earlier_version_shows_the_pools() -> None:
-    async def test(sim: Simulation, operator: Operator) -> None:
-        await sim.start(VIEWER, sim.node(VIEWER).pool(VIDEO).detach(nap, 100))
-        old, runner = sim.node("a"), sim.node(sim.runners.running()[0])
-        pulse = await sim.start("a", old.lowlevel.admin.run("page.pulse", [True]))
-        facts = await sim.start("a", old.lowlevel.admin.run("page.cluster", []))
-        assert isinstance(pulse, dict) and isinstance(facts, dict)
-        del pulse["pools"], pulse["runner"]
-        pulse["session"] = 1  # the oldest
-        facts["members"][runner.name] = facts["members"][old.name]
-        for name, answer in {"page.pulse": pulse, "page.cluster": facts}.items():
-            old.lowlevel.admin.add(name, partial(answered, answer), replace=True)
-        first = await operator.read("pools")
-        assert first["status"]["text"].endswith("; 1 pool, 1 runner") and runner.name not in first["nodes"]
 
     with_pool(test)
 

@@ -133,7 +133,7 @@ def test_the_members_and_the_page_show_the_grace_of_each_node(store, capsys, mon
 
 def test_the_status_says_when_the_grace_is_not_in_effect(capsys):
     output.print_status({"grace_s": 120, "lossless_store": False, "grace_in_effect_s": 0})
-    assert "120 s, but not in effect: a node of 0.6.0" in capsys.readouterr().out
+    assert "120 s, but not in effect: a node older than 0.7.0" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("error", [DatabaseProblem, NoQuorum])

@@ -114,7 +114,7 @@ def test_a_move_waits_only_until_the_exit_deadline(caplog):
 
 
 def test_a_runner_that_cannot_confirm_the_end_does_not_hold_up_the_move(monkeypatch, caplog):
-    def unknown_to_the_runner(method, *rest):  # as to one of 0.5.0
+    def unknown_to_the_runner(method, *rest):
         return Request(method.replace("wait_for_end", "unknown"), *rest)
 
     monkeypatch.setattr("quorate.pools.handle.Request", unknown_to_the_runner)

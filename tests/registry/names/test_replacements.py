@@ -22,9 +22,8 @@ from quorate import (
     Supervisor,
     child,
 )
-from quorate.consensus import Put
 from quorate.jepsen_like import Simulation
-from quorate.registry.names.registration import Scope, key_of
+from quorate.registry.names.registration import Scope
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
 from tests.registry.groups.support import Box, alive, box, entries_in, merge, on, owner, simulated
 from tests.registry.names.test_operations import Clerk, both_scopes
@@ -357,18 +356,5 @@ def test_an_owner_that_has_not_got_its_reply_yet_is_replaced() -> None:
             assert not second.done()
             reply.set()
             assert (await second).valid() and not (await first).valid()
-
-    run(main())
-
-
-def test_an_owner_on_a_node_of_the_last_release_keeps_its_name() -> None:
-    async def main() -> None:
-        async with Names() as names:
-            store, pid = names.stores["a"], names.sleeper("a")
-            record = names.nodes["a"].lowlevel.kernel.codec.encode([pid, None, 1])
-            await store.txn([], [Put(key_of("x"), record, store.session.id)])
-            with pytest.raises(NameTaken, match="Upgrade that node") as caught:
-                await names["b"].register("x", names.sleeper("b"), replace=True)
-            assert caught.value.owner == pid
 
     run(main())

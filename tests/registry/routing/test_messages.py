@@ -53,10 +53,6 @@ def test_a_message_arrives_as_it_was_sent(item: object) -> None:
     assert m._from_plain([*m._to_plain(message), None, "a field of a later version"]) == message
 
 
-def test_an_answer_in_the_form_of_the_last_release_is_understood() -> None:
-    assert m._from_plain([NAME, m.ANSWER, 7, 1, b"5", "of a later version"]) == [NAME, 7, 1, b"5"]
-
-
 def test_a_call_of_the_direct_way_is_an_ordinary_one_with_more_fields() -> None:
     """Earlier releases ignore these fields."""
     codec = make_codec()

@@ -10,9 +10,8 @@ import asyncpg
 import pytest
 from redis.asyncio import Redis
 
-from quorate import Node
+from quorate import ConfigError, Node
 from quorate.consensus.engines.sql.postgres_url import read_url
-from quorate.core.runtime.tcp_keepalive import TcpKeepalive
 from quorate.registry.state.stores import availability
 from quorate.registry.state.stores.address import state_store
 from tests import servers
@@ -81,9 +80,9 @@ def test_connections_have_the_keepalives_of_their_url(request, server, rest, exp
 
 
 @pytest.mark.parametrize("value", ["soon", "-1", "128"])
-def test_an_invalid_keepalive_gets_a_warning_and_the_default(value, caplog):
-    assert read_url(f"postgresql:///app?keepalives_count={value}").keepalive == TcpKeepalive()
-    assert "keepalives_count in the PostgreSQL URL is ignored" in caplog.text
+def test_an_invalid_keepalive_is_refused(value):
+    with pytest.raises(ConfigError, match="keepalives_count in the PostgreSQL URL must be"):
+        read_url(f"postgresql:///app?keepalives_count={value}")
 
 
 @pytest.mark.long

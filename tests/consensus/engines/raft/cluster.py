@@ -296,9 +296,6 @@ class _Wire:
     def linked(self) -> Collection[str]:
         return self._cluster.linked(self._name)
 
-    def supports(self, peer: str, feature: str) -> bool:
-        return peer in self.linked()
-
     def elsewhere(self) -> Mapping[str, bytes]:
         clusters, plan = self._cluster.clusters, self._cluster.plan_of(self._name)
         own = clusters.get(self._name)

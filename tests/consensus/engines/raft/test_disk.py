@@ -391,9 +391,6 @@ async def open_alone(
         def linked(self) -> list[str]:
             return []
 
-        def supports(self, peer: str, feature: str) -> bool:
-            return False
-
         def elsewhere(self) -> dict[str, bytes]:
             return {}
 
