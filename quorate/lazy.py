@@ -1,6 +1,6 @@
 """The modules that not every node needs, and when each is loaded.
 
-The rest of the library imports such a module inside the function that uses it, and its package exports its names through `exports`.
+The rest of the library imports such a module inside the function that uses it, and its package exports its names with `lazy from`.
 A large import would hold up the event loop. So each group below is loaded as soon as the program shows that it needs it: when it
 defines a class, or creates a node. The import in the function then finds its module loaded.
 
@@ -44,7 +44,8 @@ ON_USE = """
     registry.objects.durable.way_back registry.singletons.entities.imports registry.singletons.entities.lines
 """
 
-_exported: list[str] = []  # the modules that were given to `exports`
+# Those that have names which are loaded at their first use.
+PACKAGES = "core", "hashing", "consensus", "consensus.raft", "registry", "pools"
 
 
 def load(*groups: str) -> None:
@@ -57,15 +58,16 @@ def load(*groups: str) -> None:
 def load_all() -> None:
     """For a simulation, whose first run must be like its second."""
     load(OWN_STORE, CLASSES, JOBS, CHILDREN, POOLS, ON_USE, "consensus.engines.pysyncobj.core")
-    for module in _exported:
-        import_module(module)
+    for name in PACKAGES:
+        package = import_module(f"quorate.{name}")
+        for member in package.__all__:
+            getattr(package, member)
 
 
 def exports(package: str, homes: dict[str, str]) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
     """Return `__getattr__` and `__dir__` for a package. `homes` maps its modules to the names that are loaded at their first use."""
     scope = vars(sys.modules[package])
     modules = {name: package + home for home, names in homes.items() for name in names.split()}
-    _exported.extend(modules.values())
 
     def find(name: str) -> object:
         if name in modules:

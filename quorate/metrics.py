@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
-from types import MappingProxyType
 from typing import NamedTuple, Self, TypeVar
 
 from prometheus_client import REGISTRY, CollectorRegistry
@@ -148,7 +147,7 @@ _GAUGES = GAUGES | PER_SINGLETON | PER_JOB | PER_POOL
 class _Sample(NamedTuple):
     metric: str
     value: float | None  # None: it does not apply
-    labels: Mapping[str, str] = MappingProxyType({})
+    labels: Mapping[str, str] = frozendict()
 
 
 class NodeCollector(Collector):

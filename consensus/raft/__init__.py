@@ -77,10 +77,6 @@ Deviations from the paper and the dissertation
 * Clients, sessions and exactly-once semantics (dissertation 6.3) are left to the state machine.
 """
 
-from typing import TYPE_CHECKING
-
-from quorate import lazy as _lazy
-
 from .membership import CONFIGURATION_MARK, NOBODY
 from .messages import Message, decode, encode
 from .types import (
@@ -97,24 +93,11 @@ from .types import (
     SnapshotMeta,
     TermRun,
 )
-
-if TYPE_CHECKING:
-    from .config import SNAPSHOT_LIMIT_BYTES, RaftConfig
-    from .core import BACKLOG_ENTRIES, Core
-    from .journal import Stall
-    from .raft import Raft
-    from .ready import PeerProgress, PeerState, Proposal, Ready, Status
-else:
-    __getattr__, __dir__ = _lazy.exports(
-        __name__,
-        {
-            ".config": "SNAPSHOT_LIMIT_BYTES RaftConfig",
-            ".core": "BACKLOG_ENTRIES Core",
-            ".journal": "Stall",
-            ".raft": "Raft",
-            ".ready": "PeerProgress PeerState Proposal Ready Status",
-        },
-    )
+lazy from .config import SNAPSHOT_LIMIT_BYTES, RaftConfig
+lazy from .core import BACKLOG_ENTRIES, Core
+lazy from .journal import Stall
+lazy from .raft import Raft
+lazy from .ready import PeerProgress, PeerState, Proposal, Ready, Status
 
 __all__ = [
     "BACKLOG_ENTRIES",

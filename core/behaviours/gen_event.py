@@ -65,7 +65,7 @@ _CALLABLE = frozenset(
         "which_handlers",
     )
 )
-_NOTHING = object()
+_NOTHING = sentinel("_NOTHING")
 
 
 class _Entry:

@@ -35,9 +35,11 @@ if TYPE_CHECKING:
     from quorate.core.processes.kernel import Kernel
     from quorate.core.values.pid import Pid
 
-_NO_ANSWER = object()  # in place of a result: the caller keeps waiting, or already has its reply
-_OWN = object()  # the next item is an event of the machine itself
-_STARTED = object()  # the first event: the initial state is entered
+_NO_ANSWER = sentinel(
+    "_NO_ANSWER"
+)  # in place of a result: the caller keeps waiting, or already has its reply
+_OWN = sentinel("_OWN")  # the next item is an event of the machine itself
+_STARTED = sentinel("_STARTED")  # the first event: the initial state is entered
 
 
 class _Fired:

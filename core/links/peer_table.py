@@ -5,7 +5,6 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from types import MappingProxyType
 from typing import Protocol
 
 from quorate.core.authentication.handshake import Refusal
@@ -64,7 +63,7 @@ class PeerTable:
     def linked(self) -> Mapping[str, Peer]:
         """Return the peers whose links are up now, by name. The result does not change later."""
         if self._linked is None:
-            self._linked = MappingProxyType({link.peer.name: link.peer for link in self.links()})
+            self._linked = frozendict({link.peer.name: link.peer for link in self.links()})
         return self._linked
 
     def take(self, attempt: Attempt, cancel: Callable[[str], None]) -> PeerEntry:

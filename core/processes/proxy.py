@@ -8,7 +8,6 @@ calls answered. It never runs users' code, except by `Cell.serve` of another pro
 from collections.abc import Callable, Mapping
 from contextvars import Context
 from functools import lru_cache
-from types import MappingProxyType
 from typing import Any
 
 from quorate.core.errors import MailboxFull
@@ -20,7 +19,7 @@ from quorate.core.processes.status import ALIVE
 from quorate.core.values.pid import Pid
 
 Accept = Callable[[object], object]
-_NO_HANDLERS: Mapping[type, Accept] = MappingProxyType({})
+_NO_HANDLERS: Mapping[type, Accept] = frozendict()
 _NO_VALUES = Context()  # all proxies share it, because no code runs in it
 _limits = lru_cache(maxsize=16)(MailboxLimit)  # thousands of proxies have the same
 

@@ -338,7 +338,7 @@ async def result_of(work: Any) -> Any:
     return work.result()
 
 
-_START = object()
+_START = sentinel("_START")
 
 
 class _Steps(Coroutine[Any, Any, T]):

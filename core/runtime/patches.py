@@ -21,7 +21,7 @@ from typing import Any, Self, cast
 Hook = Callable[[], object]
 Apply = Callable[["Patches"], None]
 
-_ABSENT: Any = object()
+_ABSENT: Any = sentinel("_ABSENT")
 
 
 class ProcessLock:

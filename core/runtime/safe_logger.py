@@ -11,7 +11,6 @@ import traceback
 from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from types import MappingProxyType
 from typing import Any
 
 from .escapes import printable, printable_lines
@@ -28,7 +27,7 @@ ADVICE = " [advice]"  # about the way that the program is written
 NOTICE = " [notice]"  # about a message that has failed or was held up, which may be intended
 # The `extra` of a record that tells of data that was lost or counts twice, whatever its level and its mark. A warning of a mere risk
 # is none. Such a record fails a `Sandbox` and a `sim_test`. In other tests, pytest's summary shows it (`pytest_quorate.py`).
-LOSS: Mapping[str, object] = MappingProxyType({"quorate_loss": True})
+LOSS: Mapping[str, object] = frozendict({"quorate_loss": True})
 
 FIELDS = ("quorate_node", "quorate_name", "quorate_fence", "quorate_pid")
 

@@ -42,7 +42,7 @@ CANCELLATIONS = 3  # of one call of a library. If it still goes on, it is closed
 _RELEASES = frozenset({"aclose", "close", "disconnect", "release", "rollback"})
 # These types have no public names.
 _WRAPPERS = ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper")
-_NOTHING = object()
+_NOTHING = sentinel("_NOTHING")
 
 Waits = Generator["asyncio.Future[None] | None", None, None]
 

@@ -43,7 +43,7 @@ from .replies import From
 from .server_cell import ServerCell
 
 log = SafeLogger("quorate.process")
-_ABSENT = object()
+_ABSENT = sentinel("_ABSENT")
 T = TypeVar("T")
 
 

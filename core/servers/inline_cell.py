@@ -26,7 +26,7 @@ from .replies import LATER
 from .server_cell import ServerCell
 
 CONTEXTS_LIMIT = 100  # exceptions of a `__context__` chain that are examined
-_INLINE = object()  # the current message is an inline call without a `Request`
+_INLINE = sentinel("_INLINE")  # the current message is an inline call without a `Request`
 
 
 class InlineServerCell(ServerCell):

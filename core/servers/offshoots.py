@@ -41,7 +41,7 @@ from quorate.core.values.pid import Pid
 
 _LOOKUPS = ("getaddrinfo", "getnameinfo")  # asyncio makes them in threads, and they change nothing
 _ENV_POSITION = 10  # among the arguments of `Popen`
-_HELD = object()  # the result of a `ThreadCall` that has not begun
+_HELD = sentinel("_HELD")  # the result of a `ThreadCall` that has not begun
 
 
 class Owner(Protocol):

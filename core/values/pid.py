@@ -15,7 +15,7 @@ KILLED = "killed"  # the process exited because of such a signal
 NOPROC = "noproc"  # there is no such process
 NOCONNECTION = "noconnection"  # the link to the node was lost; its processes may still be running
 CANCELLED = "cancelled"  # asyncio cancelled the task of the process, or what it awaited
-NO_REPLY = object()  # an `Exit` without a reply
+NO_REPLY = sentinel("NO_REPLY")  # an `Exit` without a reply
 MAILBOX_FULL = "mailbox_full"  # the mailbox was over its limit, and the policy was "kill"
 SHUTDOWN = "shutdown"  # stopped by a supervisor or by its node
 

@@ -8,32 +8,14 @@ A caller (`handle.py`) asks the pool's manager (`manager.py`), a singleton, for 
 directly. The manager starts and stops runners through a back end (`backend.py`). The model is Elixir's FLAME.
 """
 
-from typing import TYPE_CHECKING
-
-from quorate import lazy as _lazy
-
 from .orders import Orders
 from .status import PoolStatus, RunnerStatus
-
-if TYPE_CHECKING:
-    from .backend import Backend, Launch
-    from .command import Command
-    from .errors import BootFailed, PoolError, PoolFull, PoolTimeout, RunnerLost
-    from .handle import PoolRef
-    from .pool import Pool
-    from .subprocess import Subprocess
-else:
-    __getattr__, __dir__ = _lazy.exports(
-        __name__,
-        {
-            ".backend": "Backend Launch",
-            ".command": "Command",
-            ".errors": "BootFailed PoolError PoolFull PoolTimeout RunnerLost",
-            ".handle": "PoolRef",
-            ".pool": "Pool",
-            ".subprocess": "Subprocess",
-        },
-    )
+lazy from .backend import Backend, Launch
+lazy from .command import Command
+lazy from .errors import BootFailed, PoolError, PoolFull, PoolTimeout, RunnerLost
+lazy from .handle import PoolRef
+lazy from .pool import Pool
+lazy from .subprocess import Subprocess
 
 __all__ = [
     "Backend",

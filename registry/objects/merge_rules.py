@@ -22,7 +22,7 @@ from quorate.core.values.message_types import (
     why_not_whole,
 )
 
-ABSENT: Any = object()
+ABSENT: Any = sentinel("ABSENT")
 
 _ATOMS = frozenset({NoneType, int, str, bytes, object})
 

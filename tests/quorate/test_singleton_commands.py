@@ -117,7 +117,7 @@ def test_a_failed_singleton_is_shown_with_its_reason_within_80_columns(
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("TERM", "xterm")
     error = "ConnectionRefusedError(111, 'no database at db.internal.example.com:5432')"
-    failed = {"name": "billing/ledger", "failed": True, "error": error, "failed_starts": 130}
+    failed = {"listed": "billing/ledger", "failed": True, "error": error, "failed_starts": 130}
     print_singletons([failed], up_to_date=True)
     rows = capsys.readouterr().out.splitlines()[1:]
     assert rows[0].split()[:2] == ["billing/ledger", "failed"] and max(map(len, rows)) <= 80

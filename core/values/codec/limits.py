@@ -29,7 +29,7 @@ _EXTENSION_PARTS = 20
 _TUPLE, _BIG_INT, _DECIMAL = int(Code.TUPLE), int(Code.BIG_INT), int(Code.DECIMAL)
 _ENUM, _CONVERTED = int(Code.ENUM), int(Code.CONVERTED)
 _PARSED_PER_PART = 8  # characters of a path or a URL
-_NESTED = object()  # stands for a dict or an extension in `Parts.check`
+_NESTED = sentinel("_NESTED")  # stands for a dict or an extension in `Parts.check`
 _HASHED = frozenset({_TUPLE, int(Code.SET), int(Code.FROZENSET)})
 
 

@@ -1,7 +1,6 @@
 """The port of a state store: a database that keeps states in parts, and refuses the writes of earlier owners."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from types import MappingProxyType
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from quorate.core import TooLarge
@@ -18,7 +17,7 @@ PARTS_AT_ONCE = 2000  # in one turn of the loop
 class Erasure(dict[bytes, bytes | None]):
     """Changes that leave only the parts `kept`. A store may instead delete the whole state and write those, in one atomic step."""
 
-    kept: Changes = MappingProxyType({})
+    kept: Changes = frozendict()
 
 
 class Fence(NamedTuple):

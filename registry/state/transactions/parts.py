@@ -8,7 +8,6 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from types import MappingProxyType
 from typing import Protocol
 
 from quorate.core import slices
@@ -26,7 +25,7 @@ FORMER = b"\0former1"  # see `durable/way_back.py`; the digit is the version
 IMPORTED = b"\0imported1"  # see `entities/lines.py`; it lasts as `LIFE` does
 BOOKKEEPING = (DUE, EXPIRY, FORMER, IMPORTED, LIFE, MAIL + b"-from", REPLY)
 """Prefixes of what a rollback ignores."""
-NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
+NO_ROWS: Mapping[bytes, bytes] = frozendict()
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist
 
