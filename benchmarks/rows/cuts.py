@@ -10,7 +10,7 @@ from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.site import Site, Voters, Worker, free_ports
 from benchmarks.worker import COOKIE, LIMIT_S, Host, TurnMeter, until
 from quorate.core import NodeName, RealNetwork, real_runtime
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
+lazy from tests.faulty.network import FaultyNetwork  # a release that runs other rows lacks it
 
 from .messages import SMALL, Server, call_us, start_server
 

@@ -11,7 +11,7 @@ from quorate.consensus.engines.sql.postgres_connector import Connector
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.core import RealNetwork
 from quorate.jepsen_like.real.errors import HarnessError
-from quorate.jepsen_like.real.in_process.forward import Forward
+from quorate.jepsen_like.real.hosts.forward import Forward
 
 from .postgres import MACHINE
 from .store import Site, StoreHost

@@ -9,7 +9,6 @@ import pytest
 from quorate.core.links.config import LinkConfig
 from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Channel, Internal, encode_frame
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import (
     Knot,
     both_loops,
@@ -22,6 +21,7 @@ from tests.core.links.support import (
     told_in_order,
     until,
 )
+from tests.faulty.network import FaultyNetwork
 from tests.support import ManualClock, turns
 
 B = "b@127.0.0.1:1"

@@ -10,7 +10,6 @@ from quorate.core.authentication.handshake import Refusal
 from quorate.core.links.config import LinkConfig
 from quorate.core.runtime.real import RealClock, RealNetwork
 from quorate.core.values.frames import Channel, Internal, Lane, encode_frame
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import (
     Knot,
     RawLink,
@@ -26,6 +25,7 @@ from tests.core.links.support import (
     told_in_order,
     until,
 )
+from tests.faulty.network import FaultyNetwork
 from tests.support import ManualClock, turns
 
 B = "b@127.0.0.1:1"

@@ -18,7 +18,6 @@ from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork, tls_context
 from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from quorate.core.values.frames import Channel
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import (
     COOKIE,
     Knot,
@@ -34,6 +33,7 @@ from tests.core.links.support import (
     told_in_order,
     until,
 )
+from tests.faulty.network import FaultyNetwork
 
 ANY = "*@127.0.0.1"
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from quorate.consensus import Store, Timing
 from quorate.core import RealClock, RealNetwork
-from quorate.jepsen_like.real.in_process.forward import Forward
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
+from quorate.jepsen_like.real.hosts.forward import Forward
 from tests.consensus.conformance.conformance import CUT, Case, Engine, suite
+from tests.faulty.network import FaultyNetwork
 
 from .engine import EtcdCluster
 from .members import Members

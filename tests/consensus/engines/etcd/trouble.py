@@ -30,8 +30,8 @@ from quorate.core import RealClock, RealEntropy, RealNetwork
 from quorate.jepsen_like.checkers import check_claims
 from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.linear import check_linearizable
-from quorate.jepsen_like.real.in_process.forward import Forward
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
+from quorate.jepsen_like.real.hosts.forward import Forward
+from tests.faulty.network import FaultyNetwork
 
 from .members import Members
 

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from quorate.core import RealNetwork
-from quorate.jepsen_like.real.in_process.forward import Forward
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
+from quorate.jepsen_like.real.hosts.forward import Forward
 from tests.core.links.support import until
+from tests.faulty.network import FaultyNetwork
 from tests.support import run
 
 BIG = bytes(3 << 20)

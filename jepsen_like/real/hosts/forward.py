@@ -1,7 +1,6 @@
-"""Brings the traffic of other libraries under the faults of a `FaultyNetwork`.
+"""Passes the connections to a local port on to another address, through a `Network`.
 
-A database client opens its own sockets, so faults at the `Network` port do not affect it. Let it connect to a `Forward`
-instead, which passes the bytes on through that port:
+A database client opens its own sockets. If it connects to a `Forward`, the faults of that network affect it too:
 
     async with Forward(network, "10.0.0.1", 2379) as forward:
         client = connect("127.0.0.1", forward.port)

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import RealNetwork
-from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import PATIENCE_S, RawPeer, both_loops, run_on, until
+from tests.faulty.network import FaultyNetwork
 from tests.support import ManualClock, turns
 
 KIB = 1024
