@@ -194,8 +194,6 @@ class PartlyDone(SingletonError, CallError):
     """A call with a key, or a message of an outbox, saved a part of its changes, and then failed or ended without a reply.
 
     It is not run again. Read the object's state to find out what was saved: see `docs/rules-objects.md#how-a-method-ends`.
-
-    If the method for an outbox's message commits only a record of its refusal, set `refuses_after_commit = True` in its class.
     """
 
     outcome: ErrorOutcome = "yes"

@@ -123,12 +123,6 @@ class Durable(Singleton[Any], Generic[Model]):
     "formerly": the class has stopped making checkpoints. That is like False, even for a checkpoint that is recorded as its own.
     """
 
-    refuses_after_commit: ClassVar[bool] = False
-    """Whether a declared error refuses a message of `Ref.after_save` even after a commit, instead of making it `PartlyDone`.
-
-    The committed changes stay, and the sender's `@on_refused` runs. So commit only a record of the refusal, never the message's effect.
-    """
-
     roll_back_before: ClassVar[str | None] = None
     """Asks to undo the upgrades that a later `state_version` has made before this time, such as "2026-01-31T14:00:00Z".
 
@@ -148,9 +142,10 @@ class Durable(Singleton[Any], Generic[Model]):
             raise TypeError(
                 f'{cls.__qualname__}.own_checkpoints must be True, False or "formerly", not {cls.own_checkpoints!r:.100}'
             )
-        if cls.refuses_after_commit not in (True, False):
+        if getattr(cls, "refuses_after_commit", False):
             raise TypeError(
-                f"{cls.__qualname__}.refuses_after_commit must be True or False, not {cls.refuses_after_commit!r:.100}"
+                f"{cls.__qualname__}.refuses_after_commit is gone. Delete it, and raise a declared error before the method's "
+                "first commit: see `docs/rules-objects.md#saving-a-refusal`"
             )
         rollback_time(cls)  # raises
         for setting in ("once_for_s", "once_limit"):

@@ -205,7 +205,6 @@ def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: i
         attempt,
         failures,
         dormant=runtime.dormant,
-        refuses_after_commit=runtime.server.refuses_after_commit,
     )
     if way.of_deleted and not runtime.description.prepares:
         way.dormant = False  # it needs no new life

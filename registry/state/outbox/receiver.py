@@ -39,8 +39,7 @@ MIDWAY = (
 )
 KEEPS = (
     "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Refuse without "
-    "a change: in a class without a model, call self.state.discard() first. If the changes only record the refusal, set "
-    "refuses_after_commit = True in the class [advice]"
+    "a change: in a class without a model, call self.state.discard() first [advice]"
 )
 
 
@@ -60,9 +59,7 @@ class MarkedDelivery(Delivery):
         failures: int,
         *,
         dormant: bool,
-        refuses_after_commit: bool,
     ) -> None:
-        self._refuses_after_commit = refuses_after_commit
         self._receiver = receiver
         self._journal = journal = receiver._journal
         super().__init__(journal.codec, method, attempt, failures)
@@ -138,8 +135,6 @@ class MarkedDelivery(Delivery):
                 journal.host.warn(
                     f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
                 )
-            elif self._refuses_after_commit:
-                answer = encode_failure(self.codec, refusal)
             elif self.begun or (leaves and self._commits):
                 answer = BEGUN, kind.encode()
             else:

@@ -282,24 +282,22 @@ def paid(body, method, base=quorate.Durable[Book], *, advice=False):
 
 @methods
 @pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
-def test_a_class_can_ask_to_refuse_after_a_commit(method, base):
+def test_a_declared_error_after_a_commit_is_no_refusal(method, base):
     async def body(self):
         async with nullcontext() if base is quorate.Durable else quorate.transaction():
             self.put()
         await quorate.commit()
         raise Declined
 
-    class Refusing(base):
-        refuses_after_commit = True
-
     *outcome, problems = paid(body, method, base)
-    assert outcome == [[1], 0, [1]] and "refuses_after_commit = True" in problems
-    assert paid(body, method, Refusing) == ([1], 1, [1], "[]")
+    assert outcome == [[1], 0, [1]] and "raise it before the first commit" in problems
 
 
-def test_refuses_after_commit_is_checked():
-    with pytest.raises(TypeError, match="refuses_after_commit must be"):
-        type("Wrong", (quorate.Durable,), {"refuses_after_commit": "no"})
+def test_a_class_that_expects_to_refuse_after_a_commit_is_refused():
+    with pytest.raises(TypeError, match="before the method's first commit"):
+
+        class Refusing(quorate.Durable[Book]):
+            refuses_after_commit = True
 
 
 @methods
