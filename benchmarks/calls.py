@@ -67,14 +67,14 @@ class Cell(quorate.Singleton[None], name="cell"):
         return value
 
 
-class Account(quorate.Durable, name="account"):
-    def add(self, amount: int) -> int:
-        self.state["balance"] = self.state.get("balance", 0) + amount
-        return int(self.state["balance"])
-
-
 class Balance(BaseModel):
     cents: int = 0
+
+
+class Account(quorate.Durable[Balance], name="account"):
+    def add(self, amount: int) -> int:
+        self.state.cents += amount
+        return self.state.cents
 
 
 class Wallet(quorate.Durable[Balance], name="wallet"):

@@ -19,7 +19,6 @@ import typer.main
 from hypothesis import HealthCheck, settings
 
 from tests.matrices import leave_to_the_night
-from tests.modelled import give_models
 from tests.servers import require_in_ci
 
 MEMORY = Path("/dev/shm")
@@ -113,13 +112,6 @@ def children_take_sigint() -> Iterator[None]:
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
-
-
-@pytest.fixture
-def modelled(request, monkeypatch):
-    """See `either_state`."""
-    if request.param:
-        give_models(request.module, monkeypatch)
 
 
 @pytest.fixture

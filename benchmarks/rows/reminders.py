@@ -148,7 +148,7 @@ def rows() -> list[Row]:
                 Figure(f"{title}: deliveries", "/s"),
                 Figure(f"{title}: memory of the largest worker", "MB"),
             ],
-            f"Three workers with only `store`. Each reminder starts an entity without a model, which saves a change, and stops after "
+            f"Three workers with only `store`. Each reminder starts an entity, which saves a change, and stops after "
             f"{IDLE_S:g} s. Until all have run, each worker makes {CALLS_PER_S} writes a second to other entities, in an open loop. "
             "The percentile is that of the slowest worker. A call creates one entity of each partition, and the others are copies.",
             _due_together,

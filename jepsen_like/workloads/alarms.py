@@ -4,7 +4,7 @@ Nobody calls an alarm again, or looks at its state, and it sends nothing. So onl
 """
 
 from dataclasses import dataclass
-from typing import Any
+from typing import ClassVar
 
 import quorate
 from quorate.jepsen_like.history import History
@@ -21,32 +21,21 @@ class Dial:
     """An alarm has no state but its reminder."""
 
 
-class _Methods:
-    idle_after_s: Any = 0.5
+class Alarm(quorate.Durable[Dial], name="bank-alarm"):
+    idle_after_s: ClassVar[float | None] = 0.5
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
 
-    async def wind(self: Any, number: int) -> None:
-        await self.set_reminder(self.ring, number, after_s=AFTER_S[number % len(AFTER_S)])
+    def wind(self, number: int) -> None:
+        self.set_reminder(self.ring, number, after_s=AFTER_S[number % len(AFTER_S)])
 
     def ring(self, number: int) -> None:
         self._context.note("witness", "rang", None, number)
 
 
-class Alarm(_Methods, quorate.Durable[Dial], name="bank-alarm"):
-    pass
-
-
-class PlainAlarm(_Methods, quorate.Durable, name="bank-plain-alarm"):
-    pass
-
-
-KINDS: tuple[type[Any], ...] = (Alarm, PlainAlarm)
-
-
 async def wind(context: RunContext, node: quorate.Node, number: int) -> None:
-    await node.entity(KINDS[number % 2], number).within(CALL_S).call(_Methods.wind, number)
+    await node.entity(Alarm, number).within(CALL_S).call(Alarm.wind, number)
     context.note("witness", "wound", None, number)
 
 

@@ -100,7 +100,7 @@ class BankWorkload(Workload):
                 while stream.chance(FOLLOWED):
                     ops.append(PlannedOp(op.at_s, op.client, "pay", op.key, payment(op.value["to"])))
             if stream.chance(RUSHES):
-                key = stream.choice(list(self._turnstiles.KINDS))
+                key = stream.choice(self._turnstiles.KEYS)
                 ops += [
                     PlannedOp(op.at_s, client, "rush", key, [next(ids) for _ in range(VISITORS)])
                     for client in rushers
@@ -113,8 +113,8 @@ class BankWorkload(Workload):
 
     def exports_at(self, context: RunContext, node: str, start: int) -> Sequence[Any]:
         kind = self._app.StampedWallet if (context.nodes.index(node) + start) % 2 else self._app.PlainWallet
-        witnesses = [factory(one, context) for one in (kind, *self._alarms.KINDS)]
-        return *witnesses, self._app.Archive, *self._turnstiles.KINDS.values()
+        witnesses = [factory(one, context) for one in (kind, self._alarms.Alarm)]
+        return *witnesses, self._app.Archive, self._turnstiles.Turnstile
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "started" and not context.real:

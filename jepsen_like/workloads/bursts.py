@@ -7,6 +7,7 @@ A loss of the database excuses only the calls that were in progress in the lost 
 import asyncio
 import math
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
 
 from quorate.core import CallRefused, QuorateError, sleep
@@ -15,7 +16,7 @@ from quorate.jepsen_like.losses import excusing, lost_ends
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable
+from quorate.registry import Durable, Table
 
 WORK_S, TIMES = 0.15, 3
 BURST_S, PAUSE_S = 7.0, 12.0  # the longest pause before a burst
@@ -24,15 +25,20 @@ ENOUGH = 4  # refusals, which end a burst after the heal
 READS, READ_S = 10, 10.0
 
 
-class Bottleneck(Durable, name="bottleneck"):
+@dataclass
+class Effects:
+    times: Table[int, int]
+
+
+class Bottleneck(Durable[Effects], name="bottleneck"):
     """Counts how often each call has had its effect."""
 
     async def enter(self, id_: int) -> None:
         await sleep(self.node.lowlevel.runtime.clock, WORK_S)
-        self.state["times"][id_] = self.state["times"].get(id_, 0) + 1
+        self.state.times[id_] = self.state.times.get(id_, 0) + 1
 
     def read(self) -> dict[int, int]:
-        return dict(self.state["times"])
+        return dict(self.state.times)
 
 
 class Bursts:

@@ -7,6 +7,7 @@ may be missing.
 
 import asyncio
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import datetime
 from itertools import pairwise
 from typing import ClassVar
@@ -15,7 +16,7 @@ from quorate.core import Ref, reentrant
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, SingletonStatus, every
+from quorate.registry import Durable, SingletonStatus, Table, commit, every, transaction
 from quorate.registry.objects.runtime import runtime_of
 
 from .context import RunContext
@@ -28,24 +29,34 @@ LOOK_S = 0.1
 PERIOD_S = 1
 
 
-class DurableLedger(EntityWithoutHandOver, Durable):
+@dataclass
+class Entries:
+    """The place of each id, the ids whose reminder has run, and the times of the job."""
+
+    places: Table[int, int]
+    confirmed: Table[int, bool]
+    times: Table[int, bool]
+
+
+class DurableLedger(EntityWithoutHandOver, Durable[Entries]):
     """A ledger that makes no checkpoints. Like `LedgerInHalves`, it enters the negative of an id first."""
 
     def take_over(self, state: list[int] | None) -> None:
-        places = dict(self.state["places"])
+        places = dict(self.state.places)
         super().take_over(sorted(places, key=places.__getitem__))
 
     async def keep(self, ids: list[int]) -> None:
         await self._remind(ids[-1])
-        self.state["places"][-ids[-1]] = len(ids)
+        self.state.places[-ids[-1]] = len(ids)
         await self.context.sleep(MIDWAY_S)
-        self.state["places"][ids[-1]] = self.state["places"].pop(-ids[-1])
+        self.state.places[ids[-1]] = self.state.places.pop(-ids[-1])
 
     async def confirm(self, id_: int) -> None:
-        """Sets its successor before it makes its change, as a reminder does that repeats itself."""
+        """Commits its successor before it makes its change, so it may be interrupted in between."""
         await self.set_reminder(self.look_back, id_, after_s=0, name=str(id_))
+        await commit()
         await self.context.sleep(MIDWAY_S)
-        self.state["confirmed"][id_] = True
+        self.state.confirmed[id_] = True
 
     def look_back(self, id_: int) -> None:
         self._tell(f"reminder of {id_}")
@@ -54,13 +65,14 @@ class DurableLedger(EntityWithoutHandOver, Durable):
     async def read(self) -> list[int]:  # type: ignore[override]  # callers see no difference
         while await self._has_reminders_to_run():
             await self.context.sleep(LOOK_S)
-        return [id_ for id_ in self._ids if id_ < 0 or id_ in self.state["confirmed"]]
+        return [id_ for id_ in self._ids if id_ < 0 or id_ in self.state.confirmed]
 
     async def _has_reminders_to_run(self) -> bool:
         """`list_reminders` would leave out an interrupted `confirm` that has set its successor, although it is repeated."""
         runtime = runtime_of(self)
-        assert runtime is not None
-        return any(one.state != "failed" for one in await runtime.own_writes().statuses(runtime.host().key))
+        reminders = None if runtime is None else runtime.state_reminders()
+        assert reminders is not None
+        return any(not one.given_up for one in await reminders.all())
 
     async def _remind(self, id_: int) -> None:
         await self.set_reminder(self.confirm, id_, after_s=id_ % 4, name=str(id_))
@@ -72,17 +84,24 @@ class LedgerThatRuns(DurableLedger):
     def __init__(self) -> None:
         super().__init__()
         self._asked: asyncio.Queue[list[int]] = asyncio.Queue()
+        self._in_turn = asyncio.Lock()
+
+    @reentrant
+    async def enter(self, id_: int) -> int:
+        """Any other method would keep the turn from `run`."""
+        async with self._in_turn:
+            return await super().enter(id_)
 
     async def keep(self, ids: list[int]) -> None:
-        await self._remind(ids[-1])
         self._asked.put_nowait(ids)
         await self._asked.join()
 
     async def run(self) -> None:
         while True:
             ids = await self._asked.get()
-            self.state["places"][ids[-1]] = len(ids)
-            await self.state.save()
+            async with transaction():
+                await self._remind(ids[-1])
+                self.state.places[ids[-1]] = len(ids)
             self._asked.task_done()
 
 
@@ -91,11 +110,12 @@ class LedgerWithAJob(DurableLedger):
 
     @every(PERIOD_S, missed="all")
     async def bill(self, at: datetime) -> None:
-        self.state["times"][round(at.timestamp())] = True
+        async with transaction():
+            self.state.times[round(at.timestamp())] = True
 
     @reentrant
     async def read(self) -> list[int]:  # type: ignore[override]  # callers see no difference
-        self.context.note("world", "times", str(self.name), sorted(self.state["times"]))
+        self.context.note("world", "times", str(self.name), sorted(self.state.times))
         return await super().read()
 
 

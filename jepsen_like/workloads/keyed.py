@@ -10,13 +10,14 @@ its own node stops. One ledger saves in the middle of its method, and may crash 
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import ClassVar
 
 from quorate.core import CallError, CallTimeout, Ref
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, PartlyDone, SingletonStatus
+from quorate.registry import Durable, PartlyDone, SingletonStatus, Table, commit
 
 from .base import PlannedOp, on_all
 from .context import Outcome, RunContext
@@ -29,24 +30,37 @@ CALL_S = 6.0  # long enough for a takeover, so that most calls are repeated to t
 ASKED_AGAIN = 40  # keys at the end, of all ages
 
 
-class KeyedLedger(EntityWithoutHandOver, Durable):
+@dataclass
+class Ids:
+    """`end` has one row, whose key is the number of ids."""
+
+    ids: Table[int, int]
+    end: Table[int, bool]
+
+
+class KeyedLedger(EntityWithoutHandOver, Durable[Ids]):
     """Keeps its ids by their places, so an id that is entered twice shows. Each write moves the end, so a late one cuts ids off."""
 
     def take_over(self, state: list[int] | None) -> None:
-        super().take_over(list(self.state["ids"].values())[: min(self.state["end"], default=None)])
+        super().take_over(list(self.state.ids.values())[: min(self.state.end, default=None)])
 
     async def keep(self, ids: list[int]) -> None:
-        self.state["ids"][len(ids)], self.state["end"] = -ids[-1], {len(ids): True}
+        self._append(len(ids), -ids[-1])
         await self.context.sleep(MIDWAY_S)
-        self.state["ids"][len(ids)] = ids[-1]
+        self.state.ids[len(ids)] = ids[-1]
+
+    def _append(self, place: int, id_: int) -> None:
+        self.state.ids[place] = id_
+        self.state.end.clear()
+        self.state.end[place] = True
 
 
 class LedgerThatSaves(KeyedLedger):
     """Saves each id before it replies, and crashes in between for some."""
 
     async def keep(self, ids: list[int]) -> None:
-        self.state["ids"][len(ids)], self.state["end"] = ids[-1], {len(ids): True}
-        await self.state.save()
+        self._append(len(ids), ids[-1])
+        await commit()
         await self.context.sleep(MIDWAY_S)
         if ids[-1] % CRASH_EVERY == 0:
             self.node.exit(self.pid, "kill")

@@ -1,19 +1,21 @@
 """The objects of `shapes.py`, which report what they do as `checkers/states.py` expects.
 
-The programs of one object take turns, by a lock. So none saves half of another's change, or a checkpoint that lacks another's.
+The programs of one object take turns, by a lock or by transactions. So none saves half of another's change, or a checkpoint that lacks another's.
 """
 
 import asyncio
 import itertools
 from collections.abc import Awaitable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
 
 from quorate.core import QuorateError, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.history import Completion
-from quorate.registry import Durable, Parked
+from quorate.registry import Durable, Parked, Table, commit, transaction
+from quorate.registry.state.transactions.journal import running_journal
 
 from .context import RunContext
 from .drawn_classes import Drawn, class_of
@@ -22,6 +24,7 @@ from .shape import Hook, Program, Shape, Step, Verb, method_name
 SENT_S = 0.0003
 FAILURES = 0.25  # the share of the calls of a flaky hook that raise
 READ_FAILURES = 0.03  # the same for `hand_over`, which is called for each message
+WRITES = (Verb.DEBIT, Verb.CREDIT, Verb.REMIND)
 
 MIDWAY = "shapes: a message awaits while hand_over would return half of its change"
 SAVING = "shapes: a save is under way"
@@ -162,7 +165,7 @@ class Shaped(Drawn):
 
     async def _in_background(self, what: str, program: Program) -> None:
         change = self._begin(what, program)
-        with suppress(QuorateError, Failure, RuntimeError):  # for the last, see `StoredState.save`
+        with suppress(QuorateError, Failure, RuntimeError):  # for the last, see `TransactionMachine.abandon`
             await self._perform(program, change)
 
     async def _retire(self) -> None:
@@ -171,13 +174,16 @@ class Shaped(Drawn):
         outcome: Completion = "ok"
         reachable(RETIRING)
         try:
-            await self.retire()
+            await self._delete()
         except asyncio.CancelledError:
             context.complete(invoked, "info")
             raise
         except QuorateError:  # an entity is deleted in several writes, so any error may leave a part deleted
             outcome = "info"
         context.complete(invoked, outcome)
+
+    async def _delete(self) -> None:
+        await self.retire()
 
     async def _retire_within(self, seconds: float) -> None:
         with suppress(TimeoutError):
@@ -222,20 +228,49 @@ class Shaped(Drawn):
         return None
 
 
-class ShapedDurable(Shaped, Durable):
-    """Keeps each side in a table, by place, so that a change can be there twice."""
+@dataclass
+class Sides:
+    """Each side has its changes by place, so that a change can be there twice."""
+
+    debits: Table[int, int]
+    credits: Table[int, int]
+
+
+class ShapedDurable(Shaped, Durable[Sides]):
+    """Its concurrent programs make their changes in blocks. An error undoes half a change, and the object goes on."""
 
     def _books(self) -> Books:
-        return {side: list(self.state[side].values()) for side in ("debits", "credits")}
+        return {"debits": list(self.state.debits.values()), "credits": list(self.state.credits.values())}
 
     def _enter(self, side: str, change: int) -> None:
-        self.state[side][len(self.state[side])] = change
+        table = getattr(self.state, side)
+        table[len(table)] = change
+
+    async def _perform(self, program: Program, change: int) -> int:
+        for writes, steps in itertools.groupby(program.steps, lambda step: step.verb in WRITES):
+            async with transaction() if writes and program.concurrent else nullcontext():
+                for step in steps:
+                    if (rest := self._take(step, change)) is not None:
+                        await rest
+                        self._act(f"after {step}")
+        return change
+
+    def _take(self, step: Step, change: int) -> Awaitable[object] | None:
+        self._midway = None  # no other program sees half of a change
+        return super()._take(step, change)
 
     async def _save(self) -> None:
         changes = self._books()["debits"]
         self._report_write(SAVING)
-        await self.state.save()
+        await commit()
         self._note("saved", changes)
+
+    async def _delete(self) -> None:
+        """In a message, the commit deletes the object."""
+        in_message = (journal := running_journal()) is not None and journal.writer() is not None
+        await self.retire()
+        if in_message:
+            await commit()
 
 
 class ShapedWithCheckpoints(Shaped):

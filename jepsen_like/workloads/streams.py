@@ -9,6 +9,7 @@ import asyncio
 import itertools
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar
 
@@ -20,7 +21,7 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, Name, SingletonError, idempotent, yields_unsaved
+from quorate.registry import Durable, Name, SingletonError, Table, idempotent, transaction, yields_unsaved
 
 from .base import PlannedOp, Workload, no_surprises, on_all, planned, probe
 from .context import Outcome, RunContext
@@ -37,7 +38,12 @@ MOVES, CLOSED = 0.05, 0.15  # their shares of the operations
 DELETIONS = 0.3  # their share of the operations on `DOOMED`
 
 
-class Source(LedgerWithoutHandOver, Durable):
+@dataclass
+class Progress:
+    yielded: Table[int, int]
+
+
+class Source(LedgerWithoutHandOver, Durable[Progress]):
     """Enters in its state how many items each stream has yielded."""
 
     idle_after_s: ClassVar[float | None] = 1.0
@@ -63,7 +69,10 @@ class Source(LedgerWithoutHandOver, Durable):
     @reentrant
     async def concurrent(self, id_: int, n: int) -> AsyncIterator[int]:
         for number in range(stream_position(), n):
-            yield await self._make(id_, number)
+            await self.context.sleep(STEP_S)
+            async with transaction():
+                self._enter(id_, number, saved=True)
+            yield number
 
     @yields_unsaved
     async def unsaved(self, id_: int, n: int) -> AsyncIterator[int]:
@@ -73,16 +82,19 @@ class Source(LedgerWithoutHandOver, Durable):
             yield number
 
     def counts(self) -> list[list[int]]:
-        return [[id_, count] for id_, count in self.state["yielded"].items()]
+        return [[id_, count] for id_, count in self.state.yielded.items()]
 
     async def _make(self, id_: int, number: int, *, saved: bool = True) -> int:
         await self.context.sleep(STEP_S)
+        self._enter(id_, number, saved=saved)
+        return number
+
+    def _enter(self, id_: int, number: int, *, saved: bool) -> None:
         self._tell(f"item {number} of {id_}")
-        made = self.state["yielded"].get(id_, 0)
+        made = self.state.yielded.get(id_, 0)
         if number and not made and self.name == DOOMED and saved:
             self.context.note("world", "revived", DOOMED, [id_, number])
-        self.state["yielded"][id_] = max(number + 1, made)
-        return number
+        self.state.yielded[id_] = max(number + 1, made)
 
 
 class StreamsWorkload(Workload):

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 import quorate
 from quorate.core import sleep
@@ -24,58 +23,45 @@ from .wallet_moments import RUSHED
 CALL_S, JAM_S = 3.0, 0.05
 
 
-class _Methods:
-    def _places(self) -> Any:
-        raise NotImplementedError
-
-    @quorate.raises(PermissionError)
-    def enter(self, visitor: int) -> list[int]:
-        if visitor % 5 == 0:
-            raise PermissionError(*self.last())
-        places = self._places()
-        places[len(places)] = visitor
-        return self.last()
-
-    async def jam(self: Any) -> None:
-        """Let the next calls queue up."""
-        await sleep(self.node.lowlevel.runtime.clock, JAM_S)
-
-    def last(self) -> list[int]:
-        places = self._places()
-        return [len(places) - 1, places[len(places) - 1]] if places else []
-
-    def visitors(self) -> list[int]:
-        return list(self._places().values())
-
-
 @dataclass
 class Queue:
     places: quorate.Table[int, int]
 
 
-class Turnstile(_Methods, quorate.Durable[Queue], name="bank-turnstile"):
-    def _places(self) -> Any:
-        return self.state.places
+class Turnstile(quorate.Durable[Queue], name="bank-turnstile"):
+    @quorate.raises(PermissionError)
+    def enter(self, visitor: int) -> list[int]:
+        if visitor % 5 == 0:
+            raise PermissionError(*self.last())
+        places = self.state.places
+        places[len(places)] = visitor
+        return self.last()
+
+    async def jam(self) -> None:
+        """Let the next calls queue up."""
+        await sleep(self.node.lowlevel.runtime.clock, JAM_S)
+
+    def last(self) -> list[int]:
+        places = self.state.places
+        return [len(places) - 1, places[len(places) - 1]] if places else []
+
+    def visitors(self) -> list[int]:
+        return list(self.state.places.values())
 
 
-class PlainTurnstile(_Methods, quorate.Durable, name="bank-plain-turnstile"):
-    def _places(self) -> Any:
-        return self.state["places"]
-
-
-KINDS: dict[str, type[Any]] = {"turnstile/model": Turnstile, "turnstile/plain": PlainTurnstile}
+KEYS = ("turnstile/0", "turnstile/1")
 
 
 async def rush(context: RunContext, node: quorate.Node, key: str, visitors: Sequence[int]) -> None:
     """A read follows each visitor. Some calls have a key."""
-    ref = node.entity(KINDS[key], key).within(CALL_S)
+    ref = node.entity(Turnstile, key).within(CALL_S)
 
     async def call(visitor: int | None) -> None:
         try:
             if visitor is None:
-                seen = await ref.call(_Methods.last)
+                seen = await ref.call(Turnstile.last)
             else:
-                seen = await (ref if visitor % 3 else ref.once(visitor)).call(_Methods.enter, visitor)
+                seen = await (ref if visitor % 3 else ref.once(visitor)).call(Turnstile.enter, visitor)
         except PermissionError as refusal:
             seen = list(refusal.args)
         except quorate.QuorateError as error:
@@ -88,7 +74,7 @@ async def rush(context: RunContext, node: quorate.Node, key: str, visitors: Sequ
 
     async def jam() -> None:
         with suppress(quorate.QuorateError):
-            await ref.call(_Methods.jam)
+            await ref.call(Turnstile.jam)
 
     await asyncio.gather(jam(), *(call(one) for visitor in visitors for one in (visitor, None)))
 
@@ -97,17 +83,17 @@ async def note_visitors(context: RunContext, node: str, limit_s: float) -> None:
     """At the end, record what each turnstile has."""
 
     async def read(key: str) -> None:
-        ref = context.node(node).entity(KINDS[key], key).within(CALL_S)
-        context.note("witness", "visitors", key, await ref.call(_Methods.visitors))
+        ref = context.node(node).entity(Turnstile, key).within(CALL_S)
+        context.note("witness", "visitors", key, await ref.call(Turnstile.visitors))
 
-    for key in KINDS:
+    for key in KEYS:
         await probe(context, node, key, limit_s, partial(read, key))
 
 
 def check_rushes(history: History) -> Verdict:
     ends = {op.key: op.value for op in history.notes("visitors")}
     replies = history.notes("place")
-    problems = [f"{key} could not be read after the heal" for key in KINDS if key not in ends]
+    problems = [f"{key} could not be read after the heal" for key in KEYS if key not in ends]
     for key, visitors in ends.items():
         times = Counter(visitors)
         problems += [f"{key}: visitor {one} has {count} places" for one, count in times.items() if count > 1]

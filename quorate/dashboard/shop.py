@@ -1,6 +1,7 @@
 """The application of `quorate ui --demo`: the counters of the demo, and a shop with jobs and entities."""
 
 from contextlib import suppress
+from dataclasses import dataclass, field
 
 from quorate.core import CallError, sleep
 from quorate.demo.workload import RETRY_S, Counter, Demo, for_each
@@ -29,19 +30,30 @@ async def send_invoices() -> None:
     raise ConnectionError("the mail server does not answer")
 
 
-class Cart(Durable, name="Cart"):
-    async def fill(self, customer: str, goods: dict[str, int]) -> None:
-        self.state["customer"] = customer
-        self.state["goods"] = goods
-        await self.set_reminder(self.expire, after_s=DAY_S)
-
-    async def expire(self) -> None:
-        await self.retire()
+@dataclass
+class Order:
+    customer: str = ""
+    goods: dict[str, int] = field(default_factory=dict[str, int])
 
 
-class Courier(Durable, name="Courier"):
+class Cart(Durable[Order], name="Cart"):
+    def fill(self, customer: str, goods: dict[str, int]) -> None:
+        self.state.customer = customer
+        self.state.goods = goods
+        self.set_reminder(self.expire, after_s=DAY_S)
+
+    def expire(self) -> None:
+        self.retire()
+
+
+@dataclass
+class Round:
+    district: str = ""
+
+
+class Courier(Durable[Round], name="Courier"):
     def assign(self, district: str) -> None:
-        self.state["district"] = district
+        self.state.district = district
 
 
 class Shop(Demo):

@@ -117,23 +117,25 @@ class SavesFirstAndRuns(SavesFirst):
         await asyncio.Event().wait()
 
 
-class DurableByCall(Ledger, quorate.Durable):
+@dataclass
+class Books:
+    debits: quorate.Table[object, str]
+    credits: quorate.Table[object, str]
+
+
+class DurableByCall(Ledger, quorate.Durable[Books]):
     async def add(self, id_):
         await self._enter(id_)
 
     def read(self):
         self._act()
-        return sorted(self.state["debits"]), sorted(self.state["credits"])
+        return sorted(self.state.debits), sorted(self.state.credits)
 
     async def _enter(self, id_):
         await self._change(lambda: self._put("debits", id_), lambda: self._put("credits", id_))
 
-    async def _enter_in_one_step(self, id_):
-        """For code beside the messages, whose changes may be saved at each `await`."""
-        await self._change(list, lambda: (self._put("debits", id_), self._put("credits", id_)))
-
     def _put(self, side, id_):
-        self.state[side][id_] = self.world.padding
+        getattr(self.state, side)[id_] = self.world.padding
 
 
 class DurableByRun(DurableByCall):
@@ -150,13 +152,11 @@ class DurableByRun(DurableByCall):
 
     async def run(self):
         while True:
-            await self._enter_in_one_step(id_ := await self.queue.get())
-            await asyncio.sleep(0)
-            try:
-                await self.state.save()
-            except quorate.QuorateError:
-                continue
-            self.world.told[self.name].add(id_)
+            id_ = await self.queue.get()
+            with suppress(quorate.QuorateError):
+                async with quorate.transaction():
+                    await self._enter(id_)
+                self.world.told[self.name].add(id_)
 
 
 class DurableByJob(DurableByCall):
@@ -170,7 +170,8 @@ class DurableByJob(DurableByCall):
 
     @quorate.every(2, missed="all")
     async def bill(self, at):
-        await self._enter_in_one_step(int(at.timestamp()) // 2)
+        async with quorate.transaction():
+            await self._enter(int(at.timestamp()) // 2)
 
 
 class DurableByReminder(DurableByCall):
@@ -184,36 +185,12 @@ class DurableByReminder(DurableByCall):
 
 
 class DurableByReminderThatGoesOn(DurableByReminder):
-    """The reminder sets its own successor before it makes the change."""
+    """The reminder commits its own successor before it makes the change."""
 
     async def enter(self, id_):
         await self.set_reminder(self.read, after_s=1e6, name=str(id_))
+        await quorate.commit()
         await self._enter(id_)
-
-
-@dataclass
-class Books:
-    debits: quorate.Table[object, str]
-    credits: quorate.Table[object, str]
-
-
-class TypedByCall(DurableByCall, quorate.Durable[Books]):
-    def read(self):
-        self._act()
-        return sorted(self.state.debits), sorted(self.state.credits)
-
-    def _put(self, side, id_):
-        getattr(self.state, side)[id_] = self.world.padding
-
-
-class TypedByRun(TypedByCall, DurableByRun):
-    async def run(self):
-        while True:
-            id_ = await self.queue.get()
-            with suppress(quorate.QuorateError):
-                async with quorate.transaction():
-                    await self._enter(id_)
-                self.world.told[self.name].add(id_)
 
 
 STYLES = (
@@ -227,6 +204,4 @@ STYLES = (
     DurableByJob,
     DurableByReminder,
     DurableByReminderThatGoesOn,
-    TypedByCall,
-    TypedByRun,
 )

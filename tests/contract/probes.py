@@ -1,10 +1,10 @@
 """Objects that show the world when they start and stop."""
 
 import asyncio
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import quorate
-from tests.modelled import fields, has_model
 
 
 class Start(NamedTuple):
@@ -76,25 +76,27 @@ class Reconciles(Probe):
         self.world.offered[self.name].append((parked.state, parked.base))
 
 
-class DurableProbe(Probe, quorate.Durable):
+@dataclass
+class DurableProbeState:
+    words: list[object] = field(default_factory=list)
+
+
+class DurableProbe(Probe, quorate.Durable[DurableProbeState]):
     """Saves each change, also that of `note`."""
 
-    fields = fields(words=list[str])
     hand_over = quorate.Singleton.hand_over
 
     def note(self, word):
         self._put(word)
 
     def fail(self):
-        if has_model():  # an error would only undo the message
-            raise quorate.Exit("the tool has failed")
-        super().fail()
+        raise quorate.Exit("the tool has failed")  # an error would only undo the message
 
     def _words(self):
-        return self.state.get("words", [])
+        return self.state.words
 
     def _put(self, word):
-        self.state["words"] = [*self._words(), word]
+        self.state.words.append(word)
 
     async def _commit(self):
         pass

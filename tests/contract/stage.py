@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.presets import GRACE_S
-from tests.modelled import either_state, for_this_case, lacks_model
 
 from .ledgers import World
 
@@ -41,7 +40,7 @@ def subject_of(kind, style, **attributes):
     """A subject with a class of its own, so that it shares its partition with no other."""
     key = f"{kind}/{style.__name__}"
     attributes |= {"partitioned": kind == "partitioned", "__module__": "shop", "__qualname__": key}
-    return Subject(kind, type(style.__name__, (for_this_case(style),), attributes), key)
+    return Subject(kind, type(style.__name__, (style,), attributes), key)
 
 
 def subjects_of(*styles, **attributes):
@@ -193,11 +192,8 @@ async def staged(subjects, *, seed=1, **options):
         yield stage
 
 
-def on_stage(*styles, modelled=True, grace_s=GRACE_S, **attributes):
-    """Make a test of `async def test(stage, ...)`, with a subject of each kind for each style. No fence of a probe may fall.
-
-    If a style is a `Durable` without a model, the test also runs with one, unless `modelled` is false.
-    """
+def on_stage(*styles, grace_s=GRACE_S, **attributes):
+    """Make a test of `async def test(stage, ...)`, with a subject of each kind for each style. No fence of a probe may fall."""
 
     def decorate(story):
         @functools.wraps(story)
@@ -211,6 +207,6 @@ def on_stage(*styles, modelled=True, grace_s=GRACE_S, **attributes):
             simulate(main)
 
         test.__signature__ = inspect.Signature(list(inspect.signature(story).parameters.values())[1:])
-        return either_state(test) if modelled and any(map(lacks_model, styles)) else test
+        return test
 
     return decorate

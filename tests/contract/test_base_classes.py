@@ -1,14 +1,15 @@
 """A deploy gives a class another base, and two more starts follow. An old checkpoint reaches a `Durable` once."""
 
+from dataclasses import dataclass
+
 import pytest
 
 import quorate
 from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.state.stores.records import SETTING
-from tests.modelled import either_state, fields, for_this_case
 
-from .probes import DurableProbe, Probe
+from .probes import DurableProbe, DurableProbeState, Probe
 from .stage import CLIENT, DEPLOYS, on_stage
 from .test_state import case
 
@@ -20,10 +21,10 @@ class Checkpoints(Probe):
 class Converts(DurableProbe):
     def take_over(self, state):
         if state is not None:
-            self.state["words"] = state
+            self.state.words = state
 
     def clear(self):
-        del self.state["words"]
+        self.state.words = []
 
 
 class ConvertsWithVersion(Converts):
@@ -35,13 +36,21 @@ class ConvertsWithOldMethod(Converts):
         await self.checkpoint([])
 
 
-class ConvertsInSteps(Converts):
+@dataclass
+class Steps(DurableProbeState):
+    begun: bool = False
+
+
+class HasSteps(quorate.Durable[Steps]): ...
+
+
+class ConvertsInSteps(HasSteps, Converts):
     """Fails once, after it has saved a part of the copy."""
 
     async def take_over(self, state):
-        if state is not None and "begun" not in self.state:
-            self.state["begun"] = True
-            await self.state.save()
+        if state is not None and not self.state.begun:
+            self.state.begun = True
+            await quorate.commit()
             raise OSError("the tool has failed")
         super().take_over(state)
 
@@ -53,7 +62,7 @@ class HasConverted(Converts):
 class ConvertsAndSaves(Converts):
     async def take_over(self, state):
         super().take_over(state)
-        await self.state.save()
+        await quorate.commit()
 
 
 class Forgets(DurableProbe):
@@ -66,7 +75,7 @@ class ConvertsAtFirstWrite(DurableProbe):
 
     def _put(self, word):
         if self.old is not None:
-            self.state["words"], self.old = self.old, None
+            self.state.words, self.old = self.old, None
         super()._put(word)
 
 
@@ -74,12 +83,16 @@ class SaysThatItConvertsLate(ConvertsAtFirstWrite):
     own_checkpoints = False
 
 
-class KeepsBoth(Checkpoints, quorate.Durable):
-    fields = fields(last=str, starts=int)
+@dataclass
+class KeepsBothState:
+    last: str | None = None
+    starts: int = 0
 
+
+class KeepsBoth(Checkpoints, quorate.Durable[KeepsBothState]):
     def _put(self, word):
         super()._put(word)
-        self.state["last"] = word
+        self.state.last = word
 
 
 async def commit(probe):
@@ -94,7 +107,7 @@ class KeepsBothByHelper(KeepsBoth):
 def rebase(stage, style):
     for one in stage.subjects:
         kept = {name: getattr(one.cls, name) for name in ("partitioned", "__module__", "__qualname__")}
-        one.cls = type(style.__name__, (for_this_case(style),), kept)
+        one.cls = type(style.__name__, (style,), kept)
 
 
 async def two_more_starts(stage, words):
@@ -113,7 +126,6 @@ async def two_more_starts(stage, words):
         for how in DEPLOYS
     ],
 )
-@either_state
 @on_stage(Probe, Checkpoints)
 async def test_a_singleton_becomes_durable(stage, style, how):
     await stage.tell("save", "old")
@@ -252,7 +264,7 @@ class CountsStarts(KeepsBothByHelper):
 
     def take_over(self, state):
         super().take_over(state)
-        self.state["starts"] = self.state.get("starts", 0) + 1
+        self.state.starts += 1
 
 
 @pytest.mark.long

@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
 import pytest
 
@@ -77,14 +77,19 @@ class Worker(quorate.Singleton):
         self.done.append(job)
 
 
-class DurableWorker(Worker, quorate.Durable):
+@dataclass
+class DurableWorkerState:
+    done: list[object] = field(default_factory=list)
+
+
+class DurableWorker(Worker, quorate.Durable[DurableWorkerState]):
     hand_over = quorate.Singleton.hand_over
 
     def read(self):
-        return self.state.get("done", [])
+        return self.state.done
 
     def _note(self, job):
-        self.state["done"] = [*self.read(), job]
+        self.state.done = [*self.read(), job]
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import NodeDied
-from tests.modelled import changing, has_model
+from tests.models import changing
 
 from .probes import DurableProbe, Probe
 from .stage import CALL_S, CLIENT, FIRST, SECOND, THIRD, on_stage
@@ -173,13 +173,9 @@ async def test_a_call_is_saved_or_fails_after_its_object_is_deleted(stage):
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("call", "reply"), [(("watch", 1), ["last"]), (("add", "tea", 1), quorate.CalleeExited)]
-)
+@pytest.mark.parametrize(("call", "reply"), [(("watch", 1), []), (("add", "tea", 1), quorate.CalleeExited)])
 @on_stage(DurableReentrant)
 async def test_the_call_that_retires_is_answered_and_so_is_one_that_only_reads(stage, call, reply):
-    if has_model() and reply == ["last"]:
-        reply = []  # it reads only what is committed
     calls = asyncio.ensure_future(stage.ask(*call))
     await stage.sim.run_for(0.5)
     assert await stage.ask("close_slowly") == stage.all_are("closed")
@@ -196,4 +192,4 @@ async def test_a_reply_through_the_caller_is_kept_like_any_other(stage):
                 await ref.once(2).call(one.cls.reply_early, None)
 
     await stage.each(lambda one: stage.sim.start(CLIENT, story(one)))
-    assert await stage.ask("read") == stage.all_are(["word"] if has_model() else ["word", "word"])
+    assert await stage.ask("read") == stage.all_are(["word"])

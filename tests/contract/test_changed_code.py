@@ -1,7 +1,7 @@
 """A deploy renames or moves classes that have `name=`, and their types. Two more starts follow. No state is lost."""
 
 import enum
-from dataclasses import make_dataclass
+from dataclasses import dataclass, make_dataclass
 from itertools import product
 
 import pydantic
@@ -10,7 +10,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import simulate
 
-from .probes import DurableProbe, Probe
+from .probes import DurableProbe, DurableProbeState, Probe
 from .stage import CLIENT, DEPLOYS, FIRST, KINDS, SECOND, Subject, staged
 
 FIRST_VERSION = ("shop", "")
@@ -43,18 +43,26 @@ class Typed(Probe):
         await self.save(entry.word)
 
 
-class TypedValue(Typed, DurableProbe):
-    def order(self, plan):
-        self.state["orders"] = self.state.get("orders", 0) + 1
-        return self.entry(self.state["orders"])
+@dataclass
+class Orders(DurableProbeState):
+    orders: int = 0
 
 
-class TypedTable(TypedValue):
+class HasOrders(quorate.Durable[Orders]): ...
+
+
+class TypedValue(HasOrders, Typed, DurableProbe):
+    """Only its reminders and its kept replies store the names of types."""
+
     def _put(self, word):
-        self.state["rows"][len(self.state["rows"])] = self.entry(word)
+        self.state.words.append(word)
 
     def _words(self):
-        return list(self.state["rows"].values())
+        return [self.entry(word) for word in self.state.words]
+
+    def order(self, plan):
+        self.state.orders += 1
+        return self.entry(self.state.orders)
 
 
 def version(module, prefix):
@@ -65,7 +73,7 @@ def version(module, prefix):
     )
     types = (frozen(module, prefix + "Entry", word=str, detail=detail), detail, plan)
     subjects = []
-    for kind, style in product(KINDS, (Typed, TypedValue, TypedTable)):
+    for kind, style in product(KINDS, (Typed, TypedValue)):
         key = kind.title() + style.__name__
         members = {"partitioned": kind == "partitioned", "__module__": module, "state_types": types}
         subjects.append(Subject(kind, type(prefix + key, (style,), members, name=key), key))

@@ -11,7 +11,6 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import encode_name
-from tests.modelled import either_state, fields
 from tests.registry.states.support import Database
 
 from . import stage as stages
@@ -21,8 +20,13 @@ from .stage import CLIENT, FIRST, SECOND, staged, subject_of
 KEYS = ["user-1", "user-2", "7", 7, ("a", 1), UUID(int=5), ""]
 
 
-class Chat(quorate.Durable, name="chat"):
-    fields = fields(lines=quorate.Table[int, str], last=str)
+@dataclass
+class ChatState:
+    lines: quorate.Table[int, str]
+    last: str | None = None
+
+
+class Chat(quorate.Durable[ChatState], name="chat"):
     idle_after_s = 20.0
     state_version = 3
     starts = in_progress = most = 0
@@ -31,11 +35,11 @@ class Chat(quorate.Durable, name="chat"):
         Chat.starts += 1
 
     def say(self, text):
-        self.state["lines"][len(self.state["lines"])] = text
-        self.state["last"] = text
+        self.state.lines[len(self.state.lines)] = text
+        self.state.last = text
 
     def forget(self):
-        del self.state["lines"], self.state["last"]
+        self.state = ChatState(quorate.Table())
 
     async def save(self, text):
         await self.checkpoint(text)
@@ -51,7 +55,7 @@ class Chat(quorate.Durable, name="chat"):
         Chat.in_progress -= 1
         if self.name == 13:
             raise KeyError("unlucky")
-        return len(self.state["lines"])
+        return len(self.state.lines)
 
 
 @pytest.fixture
@@ -108,7 +112,6 @@ async def listed(entities, prefix=""):
 @pytest.mark.slow
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
 @briefly_idle
-@either_state
 def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
     async def story(sim, node):
         chats = node.entities(Chat)
@@ -170,7 +173,6 @@ def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.slow
-@either_state
 def test_a_store_that_cannot_list_is_listed_exactly_after_deletions_and_a_write_in_doubt():
     database = Database()
 
@@ -238,7 +240,6 @@ def test_each_gives_all_results_and_errors_with_bounded_concurrency():
 @pytest.mark.slow
 @pytest.mark.parametrize("states", [None, Listing])
 @briefly_idle
-@either_state
 def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_meanwhile(states):
     async def story(sim, node):
         chats = node.entities(Chat, concurrency=1)
@@ -337,7 +338,6 @@ def test_a_node_without_the_database_does_not_answer_for_those_that_have_it():
 
 @pytest.mark.long
 @pytest.mark.slow
-@either_state
 def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answer():
     database = Listing()
 
@@ -393,7 +393,6 @@ def test_the_count_for_the_page_never_waits_and_follows_changes():
     on_client(story, Chat)
 
 
-@either_state
 def test_stored_entities_are_listed_while_no_node_exports_their_class():
     async def main():
         async with cluster(Chat) as sim:
@@ -410,7 +409,6 @@ def test_stored_entities_are_listed_while_no_node_exports_their_class():
 
 @pytest.mark.parametrize("runs", [True, False])
 @briefly_idle
-@either_state
 def test_a_deletion_takes_its_turn_among_the_messages(runs):
     async def story(sim, node):
         chats, chat = node.entities(Chat), node.entity(Chat, "x")
@@ -434,7 +432,6 @@ def test_a_deletion_takes_its_turn_among_the_messages(runs):
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["move", "crash"])
 @briefly_idle
-@either_state
 def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(trouble):
     database = Listing()
 
@@ -464,24 +461,21 @@ def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(troub
     on_client(story, Chat, states=database)
 
 
-def release(base, *plans):
+def release(*plans):
     plan = enum.Enum("Plan", plans, module="shop", qualname="Plan")
 
     @dataclass(frozen=True)
     class Order:
         plan: object
 
-    class Customer(base, name="customer"):
+    class Customer(quorate.Singleton, name="customer"):
         state_types = (plan, Order)
 
         def take_over(self, state):
-            self.order = self.state.get("order") if base is quorate.Durable else state
+            self.order = state
 
         async def choose(self, name):
-            if base is quorate.Durable:
-                self.state["order"] = Order(plan[name])
-            else:
-                await self.checkpoint({"order": Order(plan[name])})
+            await self.checkpoint({"order": Order(plan[name])})
 
         def is_new(self):
             return self.order is None
@@ -491,9 +485,8 @@ def release(base, *plans):
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize("base", [quorate.Singleton, quorate.Durable])
-def test_a_state_that_cannot_be_decoded_is_shown_and_deleted(base):
-    old, new = release(base, "PAID", "TRIAL"), release(base, "PAID")
+def test_a_state_that_cannot_be_decoded_is_shown_and_deleted():
+    old, new = release("PAID", "TRIAL"), release("PAID")
 
     async def story(node):
         customers, bob = node.entities(new), node.entity(new, "bob")
@@ -516,7 +509,6 @@ def test_a_state_that_cannot_be_decoded_is_shown_and_deleted(base):
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("runs", [True, False])
-@either_state
 def test_a_parked_state_does_not_bring_a_deleted_entity_back(runs):
     async def main():
         async with staged([subject_of("entity", one) for one in (Probe, Reconciles, DurableProbe)]) as stage:

@@ -4,6 +4,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
+from tests.models import Nothing
 
 from .stage import FIRST, KINDS, SECOND, staged, subject_of
 
@@ -34,30 +35,8 @@ class TakesOver(Count):
         return self.n
 
 
-class BecomesDurable(Count, quorate.Durable):
+class BecomesDurable(Count, quorate.Durable[Nothing]):
     pass
-
-
-class MovesATable(quorate.Durable):
-    def __init__(self, world):
-        pass
-
-    def take_over(self, state):
-        self.pending = self.state["pending"]
-
-    def add(self, key):
-        self.pending[key] = 1
-
-    def send(self, copy):
-        batch = dict(self.pending) if copy else self.pending
-        self.state["pending"] = {}
-        self.state["sending"] = batch
-
-    def keep(self):
-        self.state["sending"] = self.pending
-
-    def read(self):
-        return sorted(self.state["pending"]), sorted(self.state["sending"])
 
 
 async def deploy(stage, style):
@@ -84,19 +63,3 @@ def test_a_class_that_does_not_take_its_checkpoint_over_does_not_start_and_keeps
 
     simulate(main)
     assert "TakesOver would start without it. Define take_over" in caplog.text
-
-
-def test_a_table_that_was_just_replaced_is_not_taken_for_a_copy():
-    async def main():
-        async with staged([one := subject_of("entity", MovesATable)]) as stage:
-            await stage.call(one, "add", "a")
-            with pytest.raises(quorate.CallError, match=r"dict\(state\['pending'\]\)"):
-                await stage.call(one, "send", False)
-            assert await stage.call(one, "read") == (["a"], [])
-            await stage.call(one, "send", True)
-            assert await stage.call(one, "read") == ([], ["a"])
-            await stage.call(one, "add", "b")
-            await stage.call(one, "keep")
-            assert await stage.call(one, "read") == (["b"], ["b"])
-
-    simulate(main)

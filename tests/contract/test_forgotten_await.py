@@ -89,17 +89,6 @@ class Copied(Plain, name="copied"):
         return self.count
 
 
-class Unmodelled(Forgetful, quorate.Durable, name="unmodelled"):
-    def take_over(self, state: object) -> None: ...
-
-    def set(self) -> None:
-        self.state["count"] = 7
-        self.set_reminder(self.get, after_s=1)
-
-    def get(self) -> int:
-        return self.state.get("count", 0)
-
-
 @dataclass
 class Count:
     count: int = 0
@@ -116,7 +105,7 @@ class Modelled(Forgetful, quorate.Durable[Count], name="modelled"):
         return self.state.count
 
 
-KINDS = [Plain, Copied, Unmodelled, Modelled]
+KINDS = [Plain, Copied, Modelled]
 DROPS = [
     "in_def",
     "before_await",

@@ -10,7 +10,6 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
-from tests.modelled import either_state
 from tests.registry.states.support import Database
 
 from . import stage as contract
@@ -93,7 +92,7 @@ def with_grace(*styles, **attributes):
             simulate(main, limit_s=600)
 
         test.__signature__ = inspect.Signature(list(inspect.signature(story).parameters.values())[1:])
-        return either_state(test) if Saved in styles else test
+        return test
 
     return decorate
 

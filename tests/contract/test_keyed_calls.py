@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 import quorate
 from quorate.core import Codec
 from quorate.core.values.canonical import fingerprint
-from tests.modelled import changing, fields, has_model
+from tests.models import changing
 
 from .stage import CLIENT, FIRST, SECOND, on_stage
 
@@ -19,8 +20,12 @@ class Order:
     items: object
 
 
-class Account(quorate.Durable):
-    fields = fields(paid=int)
+@dataclass
+class AccountState:
+    paid: int = 0
+
+
+class Account(quorate.Durable[AccountState]):
     idle_after_s = None
 
     def __init__(self, world):
@@ -28,26 +33,26 @@ class Account(quorate.Durable):
 
     def pay(self, amount=1, order=None):
         self.world.starts[self.name] += 1
-        self.state["paid"] = self.state.get("paid", 0) + amount
-        return self.state["paid"]
+        self.state.paid += amount
+        return self.state.paid
 
     def paid(self):
-        return self.state.get("paid", 0)
+        return self.state.paid
 
     def names(self):
-        return list(self.state)
+        return [name for name, value in vars(self.state).items() if value]
 
     async def pay_slowly(self, saves=False):
         paid = self.pay()
         if saves:
-            await self.state.save()
+            await quorate.commit()
         await asyncio.sleep(1)
         return paid
 
     @quorate.idempotent
     async def pay_in_steps(self):
-        self.state["paid"] = 1
-        await self.state.save()
+        self.state.paid = 1
+        await quorate.commit()
         await asyncio.sleep(1)
         return "done"
 
@@ -123,7 +128,7 @@ async def kill_midway(stage, *call):
 
 @on_stage(Account)
 async def test_a_key_has_one_effect_and_one_reply_on_each_owner(stage):
-    total = 8 if has_model() else 9  # with a model, the declined payment is undone
+    total = 8  # the declined payment is undone
     assert await once(stage, "a", "pay", 5) == stage.all_are(5)
     assert await once(stage, ("b", 1), "pay", 2, via=FIRST) == stage.all_are(7)
     assert await once(stage, "a", "pay", 5, via=FIRST) == stage.all_are(5)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import quorate
+from tests.models import Nothing
 
 from .stage import CLIENT, FIRST, on_stage
 
@@ -31,7 +32,7 @@ class Prices:
         return self.begun
 
 
-class Shop(Prices, quorate.Durable):
+class Shop(Prices, quorate.Durable[Nothing]):
     pass
 
 

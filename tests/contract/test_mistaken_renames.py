@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import inspect
-from dataclasses import field, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated
 
 import pydantic
@@ -69,10 +69,15 @@ def simulated(story):
     return test
 
 
-class Appends(quorate.Durable):
+@dataclass
+class AppendsState:
+    words: list[object] = field(default_factory=list)
+
+
+class Appends(quorate.Durable[AppendsState]):
     def add(self, word):
-        self.state["words"] = [*self.state.get("words", []), word]
-        return self.state["words"]
+        self.state.words = [*self.state.words, word]
+        return self.state.words
 
     async def run(self):
         while isinstance(self.name, str):
@@ -262,7 +267,7 @@ def book(types):
     for path, name in (one.split(":") for one in types.split()):
         kinds.append(kind := make_dataclass("Any", [(name, int, field(default=0))], frozen=True))
         kind.__module__, kind.__qualname__ = path.split(".", 1)
-    return class_at("shop.Book", name="book", state_types=kinds)
+    return class_at("shop.Book", Remembers, "book", state_types=kinds)
 
 
 @pytest.mark.parametrize(
@@ -288,12 +293,11 @@ async def test_a_stored_value_is_read_whole_or_refused(services, versions, follo
             await adding
 
 
-@pytest.mark.parametrize("base", [Appends, Remembers])
 @simulated
-async def test_a_renamed_field_of_a_stored_value_is_refused_until_it_has_its_alias(services, base):
+async def test_a_renamed_field_of_a_stored_value_is_refused_until_it_has_its_alias(services):
     def version(*fields):
         price = make_dataclass("Price", fields, module="shop")
-        return class_at("shop.Book", base, "book", state_types=[price]), price
+        return class_at("shop.Book", Remembers, "book", state_types=[price]), price
 
     old, price = version(("amount", int, 0))
     await services.deploy("a", old)

@@ -20,7 +20,6 @@ from itertools import count, pairwise
 import pytest
 
 import quorate
-from tests.modelled import has_model
 
 from .probes import DurableProbe, Probe, Reconciles
 from .stage import CLIENT, FIRST, KINDS, SECOND, on_stage
@@ -103,7 +102,7 @@ async def test_after_a_crash_singletons_start_again_and_entities_wait_for_a_mess
     await stage.tell("save", "a")
     await stage.tell("note", "b")
     assert await stage.ask("fail") == stage.seen(
-        lambda key: quorate.CalleeExited if has_model() and "Durable" in key else quorate.RemoteError
+        lambda key: quorate.CalleeExited if "Durable" in key else quorate.RemoteError
     )
     await stage.sim.run_for(2)
     again = [FIRST, FIRST]

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 
 import pytest
 
@@ -9,16 +10,22 @@ import quorate
 from quorate.core.servers.channel import WINDOW_ITEMS
 from quorate.core.servers.generators import MIDWAY_S
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state, fields, for_this_case
 
 from .stage import CALL_S, CLIENT, FIRST, SECOND, on_stage
 
 STEP_S = 0.1
 
 
-class Counter(quorate.Durable):
-    fields = fields(last=int, debit=int, credit=int, more=int, closed=bool)
+@dataclass
+class CounterState:
+    last: int | None = None
+    debit: int | None = None
+    credit: int | None = None
+    more: int | None = None
+    closed: bool | None = None
 
+
+class Counter(quorate.Durable[CounterState]):
     def __init__(self, world):
         self.world = world
 
@@ -26,11 +33,11 @@ class Counter(quorate.Durable):
         self.world.starts[self.name] += 1
 
     def read(self):
-        return dict(self.state.items())
+        return {name: value for name, value in vars(self.state).items() if value is not None}
 
     async def count(self, n):
         for number in range(n):
-            self.state["last"] = number
+            self.state.last = number
             yield number
             await asyncio.sleep(STEP_S)
             self.world.acts[self.name].append((self.pid.node, self.world.sim.now))
@@ -43,7 +50,7 @@ class Counter(quorate.Durable):
     @quorate.idempotent
     async def resume(self, n):
         for number in range(quorate.stream_position(), n):
-            self.state["last"] = number
+            self.state.last = number
             await asyncio.sleep(STEP_S)
             yield number, self.fence
 
@@ -52,7 +59,7 @@ class Counter(quorate.Durable):
     async def follow(self):
         if not quorate.stream_position():
             yield self.pid.node
-        while "last" not in self.state:  # noqa: ASYNC110
+        while self.state.last is None:  # noqa: ASYNC110
             await asyncio.sleep(STEP_S)
         yield self.pid.node
 
@@ -64,7 +71,7 @@ class Counter(quorate.Durable):
     @quorate.yields_unsaved
     async def always_midway(self):
         for number in range(1000):
-            self.state["last"] = number
+            self.state.last = number
             await asyncio.sleep(STEP_S)
             yield number
 
@@ -72,7 +79,7 @@ class Counter(quorate.Durable):
     async def limited(self):
         async with asyncio.timeout(STEP_S):
             for number in range(1000):
-                self.state["last"] = number
+                self.state.last = number
                 yield number
 
     async def last_words(self):
@@ -87,16 +94,16 @@ class Counter(quorate.Durable):
         try:
             yield "begun"
             if midway:
-                self.state["debit"] = 1
+                self.state.debit = 1
             await asyncio.sleep(takes_s)
-            self.state["credit"] = 1
+            self.state.credit = 1
             yield "done"
-            self.state["more"] = 1
+            self.state.more = 1
         finally:
-            self.state["closed"] = True
+            self.state.closed = True
 
     async def halves(self):
-        self.state["last"] = 0
+        self.state.last = 0
         await asyncio.sleep(CALL_S)
 
 
@@ -293,17 +300,20 @@ class Log:
             yield number
 
 
-class DurableLog(Log, quorate.Durable):
-    fields = fields(length=quorate.Table[str, int])
+@dataclass
+class DurableLogState:
+    length: quorate.Table[str, int]
 
+
+class DurableLog(Log, quorate.Durable[DurableLogState]):
     def fill(self):
-        self.state["length"]["lines"] = LINES
+        self.state.length["lines"] = LINES
 
     def empty(self):
-        del self.state["length"]
+        self.state.length.clear()
 
     def length(self):
-        return self.state["length"].get("lines", 0)
+        return self.state.length.get("lines", 0)
 
 
 class LogInMemory(Log, quorate.Singleton):
@@ -338,9 +348,7 @@ class LogWithCheckpoint(LogInMemory):
         (LogInMemory, "delete", quorate.ResultLost),
     ],
 )
-@either_state
 def test_a_stream_does_not_go_on_across_a_deletion_that_its_reader_has_missed(cls, meanwhile, error):
-    cls = for_this_case(cls)
 
     async def story(node):
         ref, logs = node.entity(cls, "a"), node.entities(cls)

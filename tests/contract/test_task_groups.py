@@ -1,11 +1,11 @@
 """An error for the caller is one inside a `TaskGroup` too. With a model, each error undoes the message, and none restarts the object."""
 
 import asyncio
+from dataclasses import dataclass
 
 import pytest
 
 import quorate
-from tests.modelled import fields, has_model
 
 from .stage import on_stage
 
@@ -15,16 +15,19 @@ async def fail(error):
     raise error
 
 
-class Cart(quorate.Durable):
-    fields = fields(orders=int)
+@dataclass
+class CartState:
+    orders: int | None = None
 
+
+class Cart(quorate.Durable[CartState]):
     def __init__(self, world):
         self.calls = 0
 
     @quorate.raises(KeyError)
     async def order(self, how):
         self.calls += 1
-        self.state["orders"] = self.calls
+        self.state.orders = self.calls
         errors = {
             "declared": [KeyError("first"), KeyError("second")],
             "wrapped": [quorate.CallerError(KeyError("first"))],
@@ -38,7 +41,7 @@ class Cart(quorate.Durable):
         await self.set_reminder(self.order, "declared", after_s=1)
 
     def read(self):
-        return self.calls, self.state.get("orders")
+        return self.calls, self.state.orders
 
 
 @pytest.mark.parametrize("how", ["declared", "wrapped"])
@@ -47,17 +50,17 @@ async def test_the_caller_gets_the_first_expected_error_and_the_changes_are_save
     for one in stage.subjects:
         with pytest.raises(KeyError, match="first"):
             await stage.call(one, "order", how)
-    assert await stage.ask("read") == stage.all_are((1, None if has_model() else 1))
+    assert await stage.ask("read") == stage.all_are((1, None))
 
 
 @on_stage(Cart)
 async def test_one_unexpected_error_in_the_group_is_a_crash(stage):
     assert await stage.ask("order", "mixed") == stage.all_are(quorate.RemoteError)
-    assert await stage.ask("read") == stage.all_are((1 if has_model() else 0, None))
+    assert await stage.ask("read") == stage.all_are((1, None))
 
 
 @on_stage(Cart)
 async def test_a_reminder_that_ends_with_expected_errors_is_done(stage):
     await stage.tell("order_later")
     await stage.sim.run_for(20)
-    assert await stage.ask("read") == stage.all_are((1, None if has_model() else 1))
+    assert await stage.ask("read") == stage.all_are((1, None))

@@ -57,17 +57,22 @@ def mark_after_the_last_block():
     return patch.object(MarkedDelivery, "complete", unmarked)
 
 
-class Account(Durable):
+@dataclass
+class AccountState:
+    credits: int = 0
+
+
+class Account(Durable[AccountState]):
     async def pay(self, paying_s, crediting_s):
         self.node.entity(type(self), "b").after_save(type(self).credit, crediting_s)
         await asyncio.sleep(paying_s)
 
     async def credit(self, crediting_s):
         await asyncio.sleep(crediting_s)
-        self.state["credits"] = self.credits() + 1
+        self.state.credits = self.credits() + 1
 
     def credits(self):
-        return self.state.get("credits", 0)
+        return self.state.credits
 
 
 @dataclass

@@ -33,9 +33,9 @@ from quorate.registry.singletons.shards.lifecycle import DELETED
 from quorate.registry.singletons.shards.policy import ON_DEMAND
 from quorate.registry.singletons.shards.shard import Shard
 from quorate.registry.singletons.shards.site import Site
-from quorate.registry.state.due.own_writes import OwnWrites
-from quorate.registry.state.due.reminder import Reminder
+from quorate.registry.state.due import state_reminders
 from quorate.registry.state.stores.owned import Pending
+from quorate.registry.state.transactions import blocks
 from quorate.registry.state.transactions.journal import Journal
 
 Planted = AbstractContextManager[Any]
@@ -212,9 +212,14 @@ def idle_entity_erased() -> Planted:
     return patch.object(Activation, "last_save", lambda self: None if self.key else usual(self))
 
 
-def job_recorded_before_its_state() -> Planted:
+@contextmanager
+def job_recorded_before_its_state() -> Iterator[None]:
     """A run of a job is recorded without waiting for its changes to be saved."""
-    return patch.object(DurableRuntime, "save", Runtime.save)
+
+    async def not_waiting(*_: object) -> None: ...
+
+    with patch.object(DurableRuntime, "save", Runtime.save), patch.object(blocks, "_durable", not_waiting):
+        yield
 
 
 def reply_kept_in_memory() -> Planted:
@@ -231,14 +236,7 @@ def reply_kept_in_memory() -> Planted:
 
 def due_reminder_displaced() -> Planted:
     """A reminder that is set again no longer counts, even if it has not been handled to its end."""
-    set_ = OwnWrites.set
-
-    async def displacing(self: OwnWrites, reminder: Reminder, *, starts: bool, timed: bool) -> None:
-        if (earlier := (await self.of(reminder.key)).get(reminder.name)) is not None:
-            earlier.runs = False
-        await set_(self, reminder, starts=False, timed=timed)
-
-    return patch.object(OwnWrites, "set", displacing)
+    return patch.object(state_reminders, "replacing", lambda reminder, *_, **__: {reminder.name: reminder})
 
 
 # -- signals between nodes -------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ from quorate.registry import Durable
 from quorate.registry.singletons.partitions import partition_machine
 from quorate.registry.state.due.times import Times
 from quorate.registry.state.stores.hints import DUE, IMMEDIATELY, Front, Hint
+from tests.models import Nothing
 
 
 def reminder_without_a_hint():
@@ -42,7 +43,7 @@ def an_entity_is_started_for_its_reminder(released=False):
     from quorate.jepsen_like import simulate
     from tests.registry.states.support import Database, cluster, find, kill_owner
 
-    class Alarm(Durable):
+    class Alarm(Durable[Nothing]):
         idle_after_s = 1
 
         async def set(self):

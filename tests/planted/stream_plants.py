@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
 
@@ -43,10 +44,15 @@ def item_before_its_save() -> Planted:
     return patch.object(Durable, "_quorate_stream", unsaved)
 
 
-class Counter(Durable):
+@dataclass
+class CounterState:
+    last: int = -1
+
+
+class Counter(Durable[CounterState]):
     async def count(self) -> AsyncIterator[int]:
         for number in range(stream_position(), 6):
-            self.state["last"] = number
+            self.state.last = number
             yield number
             await asyncio.sleep(0.1)
 
@@ -56,7 +62,7 @@ class Counter(Durable):
             yield number
 
     def last(self) -> int:
-        return int(self.state.get("last", -1))
+        return self.state.last
 
 
 def _after_a_kill(method: Any) -> tuple[list[object], int]:

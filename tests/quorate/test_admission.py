@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 
 import pytest
 
@@ -15,16 +16,22 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.state.stores.records import SETTING
 from tests.core.links.support import free_port, until
+from tests.models import Nothing
 from tests.quorate.test_node_database import COOKIE, PATIENT
 from tests.registry.states.support import Database
 
 stores = pytest.mark.parametrize("store", ["raft", "sql"])
 
 
-class Account(Durable, name="account"):
+@dataclass
+class AccountState:
+    balance: int = 0
+
+
+class Account(Durable[AccountState], name="account"):
     def post(self, amount):
-        self.state["balance"] = self.state.get("balance", 0) + amount
-        return self.state["balance"]
+        self.state.balance += amount
+        return self.state.balance
 
 
 def database(where, same_as=None):
@@ -74,7 +81,7 @@ def test_a_ready_node_is_a_member_with_its_version(store):
 
 
 def test_a_ready_node_offers_a_class_that_was_renamed():
-    class Purse(Durable):
+    class Purse(Durable[Nothing]):
         pass
 
     async def scene(sim, client):

@@ -12,6 +12,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
+from tests.models import Nothing
 
 if TYPE_CHECKING:
     from http import HTTPStatus
@@ -74,7 +75,7 @@ class Till(Methods, quorate.GenServer):
     pass
 
 
-class Cart(Methods, quorate.Durable):
+class Cart(Methods, quorate.Singleton):
     pass
 
 
@@ -139,18 +140,22 @@ def test_a_node_that_was_only_given_a_ref_has_the_types_of_what_it_calls(sort, c
     assert warnings(caplog) == []
 
 
+class StoredCart(Methods, quorate.Durable[Nothing]):
+    pass
+
+
 def test_a_call_with_a_key_and_an_exported_function_have_their_types():
     from http import HTTPStatus
 
     async def story(owner, first, second):
-        giver = await owner.start(Giver, owner.entity(Cart, "ada"))
+        giver = await owner.start(Giver, owner.entity(StoredCart, "ada"))
         cart = await first.call(giver.pid, Giver.get)
         for _ in range(2):
-            assert await cart.once("k").call(Cart.buy, Item(), HTTPStatus.OK) == Receipt([Item()])
+            assert await cart.once("k").call(StoredCart.buy, Item(), HTTPStatus.OK) == Receipt([Item()])
         results = await second.multicall([owner.name], second.export(wrap), Item())
         assert results.values[owner.name] == Receipt([Item()])
 
-    run(story, [Cart, wrap], callers=2)
+    run(story, [StoredCart, wrap], callers=2)
 
 
 @pytest.mark.parametrize("sort", ["pid", "name", "singleton", "partitioned", "entity"])
@@ -183,7 +188,7 @@ def test_a_result_that_cannot_be_sent_warns_if_its_plain_server_is_exported(expo
 
 @pytest.mark.parametrize("method", [Cart.empty, Cart.empty_slowly])
 @pytest.mark.parametrize("is_running", [False, True])
-def test_a_class_without_a_model_shares_no_argument_with_a_local_caller(method, is_running, caplog):
+def test_a_plain_entity_shares_no_argument_with_a_local_caller(method, is_running, caplog):
     async def story(node):
         items = [1]
         await node.entity(Cart, "ada" if is_running else "bob").call(Cart.take, items)

@@ -6,6 +6,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -20,10 +21,15 @@ from tests.support import run
 COOKIE = "a cookie for tests"
 
 
-class Visits(quorate.Durable):
+@dataclass
+class VisitsState:
+    n: int = 0
+
+
+class Visits(quorate.Durable[VisitsState]):
     def add(self) -> int:
-        self.state["n"] = self.state.get("n", 0) + 1
-        return self.state["n"]
+        self.state.n += 1
+        return self.state.n
 
 
 @pytest.fixture

@@ -62,9 +62,14 @@ class Plain(Singleton[None]):
         raise ValueError("refused")
 
 
-class Account(Durable):
+@dataclass
+class AccountState:
+    password: str = ""
+
+
+class Account(Durable[AccountState]):
     def login(self, password):
-        self.state["password"] = password
+        self.state.password = password
         raise ValueError("refused")
 
     async def later(self, password):

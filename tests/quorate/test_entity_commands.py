@@ -5,6 +5,7 @@ import io
 import json
 import re
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from uuid import UUID
 
 import pytest
@@ -23,11 +24,16 @@ HOSTILE = "\x1b]0;title\x07[red]\x9b2J\u202e\n"
 KEYS = ["user-1", "7", 7, ("a", 1), UUID(int=5), HOSTILE]
 
 
-class Chat(quorate.Durable, name="shop.Chat"):
+@dataclass
+class ChatState:
+    lines: quorate.Table[int, str]
+
+
+class Chat(quorate.Durable[ChatState], name="shop.Chat"):
     state_version = 2
 
     async def say(self, text):
-        self.state["lines"][0] = text
+        self.state.lines[0] = text
         await self.set_reminder(self.say, text, every_s=3600, name=text)
 
 

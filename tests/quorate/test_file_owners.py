@@ -23,10 +23,16 @@ SQLITE = {"store": "sqlite://~/q.db"}
 SERVICE = """
 import os, tempfile, quorate
 
-class Counter(quorate.Durable, name="counter"):
+from dataclasses import dataclass
+
+@dataclass
+class Count:
+    n: int = 0
+
+class Counter(quorate.Durable[Count], name="counter"):
     def add(self):
-        self.state["n"] = self.state.get("n", 0) + 1
-        return self.state["n"]
+        self.state.n += 1
+        return self.state.n
 
 async def count(folder):
     os.chdir(folder)

@@ -10,6 +10,7 @@ import quorate
 from quorate.cli import main as command
 from quorate.client import SyncRef
 from quorate.jepsen_like import Simulation, simulate
+from tests.models import Nothing
 
 
 class Greeter(quorate.Singleton, name="greeter"):
@@ -21,7 +22,7 @@ class Greeter(quorate.Singleton, name="greeter"):
         await asyncio.sleep(15)
 
 
-class Worker(quorate.Durable, name="worker"):
+class Worker(quorate.Durable[Nothing], name="worker"):
     def place(self):
         return self.pid.node
 

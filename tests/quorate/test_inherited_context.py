@@ -17,13 +17,18 @@ import quorate
 POOLS = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
 OWN = contextvars.ContextVar("own")
 
-class Report(quorate.Durable, name="report"):
+from dataclasses import dataclass
+
+@dataclass
+class Nothing: ...
+
+class Report(quorate.Durable[Nothing], name="report"):
     async def render(self):
         OWN.set("inherited")
         await asyncio.get_running_loop().run_in_executor(POOLS[0], int)
         POOLS[1].submit(int).result()
 
-class Echo(quorate.Durable, name="echo"):
+class Echo(quorate.Durable[Nothing], name="echo"):
     def say(self, word):
         return word
 

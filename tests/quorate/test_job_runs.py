@@ -4,6 +4,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
@@ -451,15 +452,20 @@ def test_a_command_gets_through_although_the_owner_writes_without_a_break(leads:
     ],
 )
 def test_a_run_is_shown_only_when_its_changes_are_saved(declare: Any, shared: bool) -> None:
-    class Billing(quorate.Durable, name="worker"):
+    @dataclass
+    class BillingState:
+        runs: int = 0
+
+    class Billing(quorate.Durable[BillingState], name="worker"):
         partitioned = shared
 
         @declare
         async def work(self) -> None:
-            self.state["runs"] = self.runs() + 1
+            async with quorate.transaction():
+                self.state.runs += 1
 
         def runs(self) -> int:
-            return int(self.state.get("runs", 0))
+            return self.state.runs
 
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, exports=[Billing]) as sim:

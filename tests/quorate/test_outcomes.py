@@ -12,6 +12,7 @@ from quorate.core import Codec, decode_result, encode_error
 from quorate.core.values.text import exception_parts
 from quorate.jepsen_like import simulate
 from tests.contract.stage import FIRST, KINDS, staged, subject_of
+from tests.models import Nothing
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
     ERRORS = {
@@ -87,7 +88,7 @@ def test_an_error_that_crosses_nodes_keeps_its_outcome_or_becomes_unknown(name):
     assert received.outcome in (sent.outcome, "unknown")
 
 
-class Slow(quorate.Durable):
+class Slow(quorate.Durable[Nothing]):
     def __init__(self, world):
         pass
 

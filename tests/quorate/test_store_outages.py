@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
 import pytest
@@ -10,6 +11,7 @@ import quorate
 from quorate.consensus import session_keeper
 from quorate.integrations.tenure import compete
 from quorate.jepsen_like import Simulation, simulate
+from tests.models import Nothing
 from tests.registry.states.support import Database
 from tests.support import run
 
@@ -33,7 +35,7 @@ class Tally(quorate.Singleton[int], name="tally"):
         return self.pid.node
 
 
-class Brief(quorate.Durable, name="brief"):
+class Brief(quorate.Durable[Nothing], name="brief"):
     idle_after_s = 5
 
     def ping(self):
@@ -440,10 +442,15 @@ def test_a_pools_manager_outlasts_a_restart_of_the_database_but_its_work_does_no
     simulate(main)
 
 
-class Account(quorate.Durable, name="account"):
+@dataclass
+class AccountState:
+    balance: int = 0
+
+
+class Account(quorate.Durable[AccountState], name="account"):
     def post(self, amount):
-        self.state["balance"] = self.state.get("balance", 0) + amount
-        return self.state["balance"]
+        self.state.balance += amount
+        return self.state.balance
 
 
 @pytest.mark.long

@@ -1,5 +1,6 @@
 """All entities of a class for code without an event loop, from the handle of `quorate.start` and from a client."""
 
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -7,12 +8,17 @@ import pytest
 import quorate
 
 
-class Note(quorate.Durable):
+@dataclass
+class NoteState:
+    text: str = ""
+
+
+class Note(quorate.Durable[NoteState]):
     def write(self, text: str) -> None:
-        self.state["text"] = text
+        self.state.text = text
 
     def read(self, end: str) -> str:
-        return f"{self.state['text']}{end}"
+        return f"{self.state.text}{end}"
 
 
 def test_entities_are_listed_shown_called_and_deleted_without_a_loop(tmp_path: Path) -> None:

@@ -20,9 +20,10 @@ from quorate.core.runtime.lifelines import PROOFS
 from quorate.loop import run_command
 from quorate.registry.names import nesting
 from quorate.registry.names.survey import NameSurvey
+from tests.models import Nothing
 
 
-class Booker(quorate.Durable):
+class Booker(quorate.Durable[Nothing]):
     async def book(self) -> int:
         async with self.node.registry.lock("x") as claim:
             await asyncio.sleep(0)

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 import quorate
+from tests.models import Nothing
 
 
-class Words(quorate.Durable):
+class Words(quorate.Durable[Nothing]):
     closed = threading.Event()
 
     @quorate.raises(KeyError)

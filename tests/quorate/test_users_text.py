@@ -5,6 +5,7 @@ import io
 import json
 import re
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from datetime import date
 
 import pytest
@@ -37,9 +38,14 @@ class Box(Singleton[None], name="shop.Box"):
         pass
 
 
-class Ledger(quorate.Durable, name="shop.Ledger"):
+@dataclass
+class LedgerState:
+    posted: bool = False
+
+
+class Ledger(quorate.Durable[LedgerState], name="shop.Ledger"):
     async def post(self):
-        self.state["posted"] = True
+        self.state.posted = True
 
 
 def strict(text):

@@ -32,6 +32,7 @@ import quorate
 from quorate.cli import main as command
 from quorate.cli.failures import DONE
 from tests import servers
+from tests.models import Nothing, store_by_name
 from tests.support import run
 
 from .test_entity_commands import running
@@ -108,12 +109,14 @@ class Order(quorate.Durable[Placed], name="order"):
         raise ConnectionError
 
 
-class Untyped(quorate.Durable, name="former"):
+class FormerOrder(quorate.Durable[Nothing], name="former"):
     state_types = (Status, Buyer)
 
     def put(self, values: dict[str, Any]) -> None:
-        for name, value in values.items():
-            self.state[name] = value
+        store_by_name(values)
+
+
+class Bare(quorate.Durable): ...
 
 
 class Changed(BaseModel):
@@ -455,9 +458,9 @@ def test_old_and_odd_states_fail_no_query(server):
     }
 
     async def main():
-        async with cluster(server, "o", Untyped) as (node, database):
+        async with cluster(server, "o", FormerOrder) as (node, database):
             for key, values in states.items():
-                await node.entity(Untyped, key).within(60).call(Untyped.put, values)
+                await node.entity(FormerOrder, key).within(60).call(FormerOrder.put, values)
             await database.execute("UPDATE o.quorate_parts SET value = '\\xdc01' WHERE part = 'event_id'")
             await database.execute(views("o", "RENAMED"))
             assert await rows(
@@ -495,10 +498,10 @@ def test_a_singleton_has_its_own_view_and_a_deleted_entity_no_row(server, monkey
 
 
 async def store_old_shows(server, schema, seat):
-    async with cluster(server, schema, Untyped) as (node, _):
+    async with cluster(server, schema, FormerOrder) as (node, _):
         for key, weight in {"a": 1, "b": 1.5}.items():
             state = {"seats": {"A1": seat}, "best": [seat], "weight": weight}
-            await node.entity(Untyped, key).within(60).call(Untyped.put, state)
+            await node.entity(FormerOrder, key).within(60).call(FormerOrder.put, state)
 
 
 def test_another_version_gets_no_default_at_any_depth(server):
@@ -630,7 +633,7 @@ def test_duckdb_runs_the_same_queries_on_an_export(tmp_path, monkeypatch):
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     ("arguments", "cure"),
-    [([], "either classes"), (["order"], "module:Class"), ([f"{__name__}:Untyped"], "Durable[Model]")],
+    [([], "either classes"), (["order"], "module:Class"), ([f"{__name__}:Bare"], "Durable[Model]")],
 )
 def test_a_mistake_prints_its_cure_and_no_sql(arguments, cure, capsys):
     assert command(["states", "views", *arguments]) != DONE

@@ -36,10 +36,16 @@ with TestClient(app) as client:
     input()
 """
 COUNTER = """
-class Counter(quorate.Durable, name="counter"):
+from dataclasses import dataclass
+
+@dataclass
+class Count:
+    n: int = 0
+
+class Counter(quorate.Durable[Count], name="counter"):
     def add(self):
-        self.state["n"] = self.state.get("n", 0) + 1
-        return self.state["n"]
+        self.state.n += 1
+        return self.state.n
 
 async def main():
     async with quorate.Node({}, exports=[Counter]) as node:

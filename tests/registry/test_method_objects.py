@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 import quorate
+from tests.models import Nothing
 
 
 class Counts:
@@ -20,7 +21,7 @@ class Server(Counts, quorate.GenServer):
     pass
 
 
-class Counter(Counts, quorate.Durable):
+class Counter(Counts, quorate.Durable[Nothing]):
     pass
 
 

@@ -10,6 +10,7 @@ from unittest.mock import create_autospec
 import pytest
 
 import quorate
+from tests.models import Nothing
 from tests.registry.transactions.support import on_bench
 
 INSTANCES = []
@@ -42,7 +43,7 @@ class Busy:
 class Alone(Busy, quorate.Singleton): ...
 
 
-class Plain(Busy, quorate.Durable): ...
+class Plain(Busy, quorate.Durable[Nothing]): ...
 
 
 class Modelled(Alone, quorate.Durable[Count]):

@@ -9,8 +9,9 @@ import pytest
 
 import quorate
 from quorate.core import Codec, EncodeError, Exports
+from tests.models import Nothing
 
-from .outbox.support import Typed, Untyped, with_pair
+from .outbox.support import with_pair
 
 
 @dataclass(frozen=True)
@@ -30,7 +31,7 @@ class Expired(Declined):
     pass
 
 
-class Prices(quorate.Durable, name="prices"):
+class Prices(quorate.Durable[Nothing], name="prices"):
     @quorate.raises(ValueError)
     def grade(self, quote: Quote) -> Grade: ...
 
@@ -57,17 +58,13 @@ class Runs:
         pass
 
 
-class Cart(Runs, quorate.Durable):
+class Cart(Runs, quorate.Durable[Loose]):
     pass
 
 
 class Checkpointed(Runs, quorate.Singleton):
     def take_over(self, state):
         """Checkpoints need this hook."""
-
-
-class Modelled(Runs, quorate.Durable[Loose]):
-    pass
 
 
 async def act(kind, code, *exports):
@@ -77,10 +74,8 @@ async def act(kind, code, *exports):
 
 
 PLACES = {
-    "state": (Cart, lambda self: self.state.update(quote=Quote())),
     "checkpoint": (Checkpointed, lambda self: self.checkpoint(Quote())),
     "reminder": (Cart, lambda self: self.set_reminder(self.take, Quote(), after_s=60)),
-    "reminder with a model": (Modelled, lambda self: self.set_reminder(self.take, Quote(), after_s=60)),
     "outbox": (Cart, lambda self: self.node.entity(Cart, 2).after_save(Cart.take, Quote())),
     "name": (Cart, lambda self: self.node.registry.register("cart", self.process.pid, metadata=Quote())),
     "group": (Cart, lambda self: self.node.groups.join("carts", self.process.pid, metadata=Quote())),
@@ -97,7 +92,7 @@ def test_a_type_is_stored_only_if_exported_code_declares_it(place):
 
 def test_an_any_field_refuses_such_a_type():
     with pytest.raises(quorate.QuorateError, match="anything"):
-        quorate.run(act(Modelled, lambda self: setattr(self.state, "anything", Quote())))
+        quorate.run(act(Cart, lambda self: setattr(self.state, "anything", Quote())))
 
 
 @pytest.mark.parametrize("value", [Quote(), Grade.GOOD, Quote, {Quote()}])
@@ -131,9 +126,8 @@ async def send(pair, method, *exports):
     return await pair.call(pair.a, "attempt")
 
 
-@pytest.mark.parametrize("style", [Typed, Untyped])
 @with_pair(ignore=quorate.on_refused(lambda self, refused: None))
-async def test_a_sender_with_a_hook_must_know_the_arguments_and_errors(pair, style):
+async def test_a_sender_with_a_hook_must_know_the_arguments_and_errors(pair):
     assert "Quote is not exported" in await send(pair, Prices.grade)
     assert await send(pair, Prices.grade, Quote) is None
     assert "Add Declined, Expired to the exports" in await send(pair, Prices.buy)

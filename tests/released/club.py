@@ -5,6 +5,7 @@ It imports no other file of this folder, so that a program can use a copy of it.
 
 import asyncio
 from collections import Counter
+from dataclasses import dataclass
 
 import quorate
 
@@ -84,7 +85,12 @@ class Cloakroom(quorate.Singleton[object], name="cloakroom"):
         return self.coat
 
 
-class Scale(quorate.Durable, name="scale"):
+@dataclass
+class Weight:
+    weight: int | None = None
+
+
+class Scale(quorate.Durable[Weight], name="scale"):
     """It copies its own checkpoint at each start."""
 
     own_checkpoints = True
@@ -92,13 +98,13 @@ class Scale(quorate.Durable, name="scale"):
     def take_over(self, state):
         self.inherited = state
         if state is not None:
-            self.state["weight"] = state
+            self.state.weight = state
 
     async def weigh(self, weight):
         await self.checkpoint(weight)
 
     def read(self):
-        return self.inherited, self.state.get("weight")
+        return self.inherited, self.state.weight
 
 
 KINDS = {"singleton": Guests, "partitioned": Lounge, "few": Nook, "entity": Booth}

@@ -1,7 +1,8 @@
 """The application whose data is checked in. Every release runs it, so it must not change in a way that its data would notice."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from typing import Any
 
 import quorate
 from quorate.core import RealNetwork, real_runtime
@@ -24,8 +25,8 @@ ALONE = "alone@127.0.0.1:9000"
 
 @dataclass(frozen=True)
 class Books:
-    owner: object
-    entries: object = VALUES
+    owner: Any
+    entries: Any = VALUES
 
 
 class Holder(quorate.GenServer):
@@ -80,35 +81,43 @@ if hasattr(quorate, "Durable"):
     class Shared(Plain):
         partitioned = True
 
-    class Cart(quorate.Durable):
-        state_types = (Books,)
+    @dataclass
+    class Shelves:
+        rows: quorate.Table[Any, Books]
+        books: Books | None = None
+        rung: str | None = None
 
+    class Cart(quorate.Durable[Shelves]):
         async def fill(self, owner):
             await self.set_reminder(self.ring, "never", after_s=100 * 365 * 86400, every_s=3600, name="far")
-            self.state["books"] = Books(owner)
-            self.state["rows"] = {key: Books(key) for key in KEYS}
+            self.state.books = Books(owner)
+            self.state.rows = {key: Books(key) for key in KEYS}
 
         async def arm(self, after_s):
             await self.set_reminder(self.ring, "due", after_s=after_s)
 
         def ring(self, why):
-            self.state["rung"] = why
+            self.state.rung = why
 
         async def get(self):
             far = "far" in await self.list_reminders()
-            return self.state.get("books"), dict(self.state["rows"]), far
+            return self.state.books, dict(self.state.rows), far
 
         def rung(self):
-            return self.state.get("rung")
+            return self.state.rung
 
-    class Hourly(quorate.Durable):
+    @dataclass
+    class Runs:
+        runs: list[int] = field(default_factory=list)
+
+    class Hourly(quorate.Durable[Runs]):
         @quorate.cron("0 * * * *", tz="UTC", missed="all")
         async def tick(self, at):
-            self.state["runs"] = [*self.state.get("runs", []), int(at.timestamp()) // 3600]
-            await self.state.save()
+            async with quorate.transaction():
+                self.state.runs.append(int(at.timestamp()) // 3600)
 
         def runs(self):
-            return self.state.get("runs", [])
+            return self.state.runs
 
     EXPORTS += [Shared, Cart, Hourly]
 

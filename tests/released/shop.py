@@ -34,28 +34,34 @@ class Line:
     size: Size = Size.SMALL
 
 
-class Order(quorate.Durable, name="order"):
+@dataclass
+class Lines:
+    lines: quorate.Table[int, Line]
+    rung: tuple[Line | None, int] = (None, 0)
+
+
+class Order(quorate.Durable[Lines], name="order"):
     state_types = (Line, Size)
     once_for_s = CENTURY_S
 
     async def fill(self):
         await self.set_reminder(self.ring, Line(Decimal(7)), every_s=1)
-        self.state["lines"] = {number: Line(Decimal(number)) for number in range(ROWS)}
+        self.state.lines = {number: Line(Decimal(number)) for number in range(ROWS)}
 
     def add(self):
-        count = len(self.state["lines"])
-        self.state["lines"][count] = Line(Decimal(count))
+        count = len(self.state.lines)
+        self.state.lines[count] = Line(Decimal(count))
         return Line(Decimal(count))
 
     def ring(self, line):
-        self.state["rung"] = line, self.fence
+        self.state.rung = line, self.fence
 
     def rung_here(self):
-        line, fence = self.state.get("rung", (None, 0))
+        line, fence = self.state.rung
         return line if fence == self.fence else None
 
     def lines(self):
-        return dict(self.state["lines"])
+        return dict(self.state.lines)
 
 
 class NeverBoots:

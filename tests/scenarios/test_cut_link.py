@@ -3,6 +3,7 @@
 import asyncio
 import random
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import combinations, pairwise
 
 import pytest
@@ -10,16 +11,18 @@ import pytest
 import quorate
 from quorate.core.values.frames import Channel
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state, fields
 
 NEWS = quorate.Topic(str, "news")
 
 
-class Counter(quorate.Durable, name="cut-counter"):
-    fields = fields(n=int)
+@dataclass
+class CounterState:
+    n: int = 0
 
+
+class Counter(quorate.Durable[CounterState], name="cut-counter"):
     def add(self):
-        self.state["n"] = self.state.get("n", 0) + 1
+        self.state.n += 1
 
 
 class Notebook(quorate.GenServer):
@@ -44,7 +47,6 @@ def via(sim, here, there):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("store", "one_way"), [("raft", False), ("sql", True)])
-@either_state
 def test_calls_streams_entities_and_topics_work_across_a_cut_link(store, one_way):
     async def main():
         members = {"members": 2} if store == "raft" else {}

@@ -5,6 +5,7 @@ import functools
 import inspect
 import time
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 
 import pytest
 
@@ -13,7 +14,7 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.core.deadlocks.detector import SERVICE
 from quorate.core.processes.local_names import node_itself
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state, fields
+from tests.models import Nothing
 from tests.ports import free_ports
 
 NODES = ("n1", "n2", "n3")
@@ -117,7 +118,7 @@ class Plain(quorate.GenServer):
         await self.visit(ref)
 
 
-class Thing(Plain, quorate.Durable, name="thing"):
+class Thing(Plain, quorate.Durable[Nothing], name="thing"):
     async def remind(self, key):
         await self.set_reminder(self.wake, key, after_s=0)
 
@@ -130,17 +131,20 @@ class Starter(Plain, quorate.Singleton, name="starter"):
         await self.visit(await self.script.at_start[self.name](self.node))
 
 
-class Wallet(quorate.Durable, name="wallet"):
-    fields = fields(cents=int)
+@dataclass
+class WalletState:
+    cents: int = 1000
 
+
+class Wallet(quorate.Durable[WalletState], name="wallet"):
     def credit(self, cents):
-        self.state["cents"] = self.state.get("cents", 1000) + cents
-        return self.state["cents"]
+        self.state.cents += cents
+        return self.state.cents
 
     async def transfer(self, to):
         await asyncio.sleep(0.05)
-        self.credit(-10)
         await self.node.entity(Wallet, to).call(Wallet.credit, 10)
+        self.credit(-10)
 
     async def order(self, number, to):
         await self.set_reminder(self.deliver, number, to, after_s=0, name=str(number))
@@ -278,7 +282,6 @@ async def test_a_cycle_leads_through_calls_that_have_begun(cluster, kind, on):
         assert "waits for relay" in await cluster.one_was_refused(2)
 
 
-@either_state
 @in_cluster
 async def test_a_reminder_and_a_timer_are_named_by_their_methods(cluster):
     a, b = await cluster.pair("entity")
@@ -386,7 +389,6 @@ async def test_crossing_transfers_keep_their_sum(cluster):
 
 
 @pytest.mark.long
-@either_state
 @in_cluster
 async def test_crossing_reminders_all_deliver(cluster):
     wallets = [cluster.node.entity(Wallet, key) for key in "ab"]

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import inspect
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import combinations
 
 import pytest
@@ -14,7 +15,7 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.metrics import NodeCollector
 from quorate.registry.records.keys import COMPLAINTS
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
-from tests.modelled import either_state, fields
+from tests.models import Nothing
 from tests.quorate.dashboard.support import Operator
 from tests.registry.conftest import no_bugs_in_the_log
 
@@ -46,15 +47,18 @@ class Large(Text, name="isolated-large"):
         self.text += parked.state.removeprefix(parked.base or "")
 
 
-class Counter(quorate.Durable, name="isolated-counter"):
-    fields = fields(n=int)
+@dataclass
+class CounterState:
+    n: int = 0
 
+
+class Counter(quorate.Durable[CounterState], name="isolated-counter"):
     def add(self):
-        self.state["n"] = self.state.get("n", 0) + 1
-        return self.state["n"], self.node.name
+        self.state.n += 1
+        return self.state.n, self.node.name
 
 
-class Sweeper(quorate.Durable, name="isolated-sweeper"):
+class Sweeper(quorate.Durable[Nothing], name="isolated-sweeper"):
     @quorate.every(3600)
     async def sweep(self):
         pass
@@ -185,7 +189,6 @@ async def test_the_metrics_and_the_operators_page_show_an_isolated_node(sim):
 
 
 @pytest.mark.long
-@either_state
 @simulated(3)
 async def test_all_entities_leave_and_new_ones_start_elsewhere(sim):
     async def add(keys):

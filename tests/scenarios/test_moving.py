@@ -1,5 +1,7 @@
 """Voters whose addresses have all changed start from their directories: `Node(moved=...)`."""
 
+from dataclasses import dataclass
+
 import pytest
 
 import quorate
@@ -8,7 +10,6 @@ from quorate.cli.failures import USAGE
 from quorate.consensus import Put, WrongDataDir
 from quorate.consensus.storage import DataDir
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state, fields
 from tests.quorate.node_in_thread import free_port
 from tests.support import run
 
@@ -35,12 +36,15 @@ class Notes(quorate.Singleton[bytes]):
         return len(self.text)
 
 
-class Account(quorate.Durable):
-    fields = fields(balance=int)
+@dataclass
+class AccountState:
+    balance: int = 0
 
+
+class Account(quorate.Durable[AccountState]):
     def deposit(self, amount):
-        self.state["balance"] = self.state.get("balance", 0) + amount
-        return self.state["balance"]
+        self.state.balance += amount
+        return self.state.balance
 
 
 NOTES, LARGE = quorate.Name(Notes, "notes"), 1_200_000
@@ -94,7 +98,6 @@ async def stopped_cluster(sim):
 @pytest.mark.long
 @pytest.mark.parametrize("snapshot_after_bytes", [None, 2000])
 @pytest.mark.parametrize("lost", ["x", "y", "z"])
-@either_state
 def test_no_write_is_lost_although_one_directory_is_behind_and_one_is_lost(lost, snapshot_after_bytes):
     async def main():
         async with world(snapshot_after_bytes=snapshot_after_bytes) as sim:

@@ -9,7 +9,7 @@ import quorate
 from quorate.core.errors import CallRefused
 from quorate.core.servers.repeats import IDEMPOTENT, KEYED
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state
+from tests.models import Nothing
 
 CAPACITY = 10
 
@@ -41,7 +41,7 @@ class Desk(quorate.GenServer):
         return self.seen
 
 
-class Room(Desk, quorate.Durable, name="room"):
+class Room(Desk, quorate.Durable[Nothing], name="room"):
     pass
 
 
@@ -185,7 +185,6 @@ def test_the_backlog_of_a_steep_burst_is_bounded_and_worked_off():
     in_cluster(scenario)
 
 
-@either_state
 def test_a_gather_and_calls_through_a_failover_are_not_refused():
     async def scenario(sim):
         ref = await placed(sim, "entity", "n2")

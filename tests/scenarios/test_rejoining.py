@@ -1,11 +1,12 @@
 """A node sets its log aside and joins again: after it has founded a second cluster, or if the log is damaged."""
 
+from dataclasses import dataclass
+
 import pytest
 
 import quorate
 from quorate.consensus import Put
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state, fields
 
 
 class Tally(quorate.Singleton[int]):
@@ -384,16 +385,18 @@ def test_a_healed_node_does_not_help_to_elect_a_leader_that_lacks_its_write():
     simulate(main)
 
 
-class Account(quorate.Durable):
-    fields = fields(balance=int)
+@dataclass
+class AccountState:
+    balance: int = 0
 
+
+class Account(quorate.Durable[AccountState]):
     def deposit(self, amount):
-        self.state["balance"] = self.state.get("balance", 0) + amount
-        return self.state["balance"]
+        self.state.balance += amount
+        return self.state.balance
 
 
 @pytest.mark.long
-@either_state
 def test_a_healed_node_serves_the_states_on_the_voters():
     async def deposit(sim, at):
         async def work():

@@ -11,6 +11,7 @@ from quorate.core.servers.repeats import IDEMPOTENT, KEYED, REPEATS, STORED, rep
 from quorate.core.values.codec import Codec
 from quorate.jepsen_like import Simulation, simulate
 from quorate.pools import Subprocess
+from tests.models import Nothing
 
 POOL = quorate.Pool("p", Subprocess("app:node"), max=1)
 attempts = []
@@ -56,7 +57,7 @@ class Server(Methods, quorate.GenServer):
     pass
 
 
-class Thing(Methods, quorate.Durable):
+class Thing(Methods, quorate.Durable[Nothing]):
     pass
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, suppress
-from dataclasses import field, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
@@ -19,7 +19,6 @@ import quorate
 from quorate import Durable, JobStatus, Node, QuorateError, Ref
 from quorate.integrations import apscheduler, celery
 from quorate.jepsen_like import Simulation, simulate
-from tests.modelled import either_state, fields, for_this_case
 from tests.quorate.integrations.voter import COOKIE, voter
 from tests.support import run
 
@@ -71,7 +70,6 @@ def test_a_job_goes_on_with_its_next_time_after_a_long_pause_and_a_failover() ->
 @pytest.mark.long
 @pytest.mark.parametrize("trouble", ["none", "raise", "kill"])
 @pytest.mark.parametrize("periodic", [False, True])
-@either_state
 def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bool, trouble: str) -> None:
     """dapr#1867: a reminder that had cancelled itself ran again. Here its last run may also be cut short."""
     begun: list[int] = []
@@ -79,10 +77,11 @@ def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bo
     async def main() -> None:
         last = asyncio.Event()
 
-        @for_this_case
-        class Plan(Durable):
-            fields = fields(billed=int)
+        @dataclass
+        class PlanState:
+            billed: int = 0
 
+        class Plan(Durable[PlanState]):
             async def begin(self) -> None:
                 await self.set_reminder(self.bill, after_s=5, every_s=5 if periodic else None)
 
@@ -96,10 +95,10 @@ def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bo
                 await asyncio.sleep(1)
                 if trouble == "raise" and begun == [1, 2]:
                     raise OSError("the bank is away")
-                self.state["billed"] = number
+                self.state.billed = number
 
             def billed(self) -> int:
-                return int(self.state.get("billed", 0))
+                return self.state.billed
 
         async with Simulation(seed=1, nodes=3, exports=[Plan]) as sim:
             await sim.node("n1").entity(Plan, "ada").call(Plan.begin)
@@ -208,9 +207,12 @@ def test_a_crontab_with_a_zone_of_its_own_is_sent_once_a_day_across_restarts(clu
 # Listing and deleting entities
 
 
-class Room(Durable):
-    fields = fields(lines=quorate.Table[int, str])
+@dataclass
+class RoomState:
+    lines: quorate.Table[int, str]
 
+
+class Room(Durable[RoomState]):
     async def take_over(self, state: object) -> None:
         await self.set_reminder(self.tidy, every_s=3600)
 
@@ -218,15 +220,14 @@ class Room(Durable):
         pass
 
     def say(self, text: str) -> None:
-        self.state["lines"][self.length()] = text
+        self.state.lines[self.length()] = text
 
     def length(self) -> int:
-        return len(self.state["lines"])
+        return len(self.state.lines)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("sweep", [False, True])
-@either_state
 def test_deleted_entities_and_their_reminders_stay_deleted(sweep: bool) -> None:
     """service-fabric#388: the reminders of deleted actors went on. With `sweep`, an `each` is in progress."""
 
@@ -249,8 +250,12 @@ def test_deleted_entities_and_their_reminders_stay_deleted(sweep: bool) -> None:
     simulate(main)
 
 
-class Cart(Durable):
-    fields = fields(goods=quorate.Table[str, bool])
+@dataclass
+class CartState:
+    goods: quorate.Table[str, bool]
+
+
+class Cart(Durable[CartState]):
     idle_after_s = 1
     once_for_s = 5
     state_version = 1
@@ -259,17 +264,16 @@ class Cart(Durable):
         pass
 
     def add(self, item: str) -> None:
-        self.state["goods"][item] = True
+        self.state.goods[item] = True
 
     def remove(self, item: str) -> None:
-        self.state["goods"].pop(item, None)
+        self.state.goods.pop(item, None)
 
     async def close(self) -> None:
         await self.retire()
 
 
 @pytest.mark.parametrize("how", ["deleted", "retired", "emptied"])
-@either_state
 def test_an_entity_that_has_nothing_left_is_not_listed(how: str) -> None:
     """durable-extension#1364: listings had entities whose state had been deleted."""
 
@@ -292,14 +296,18 @@ def test_an_entity_that_has_nothing_left_is_not_listed(how: str) -> None:
 # Streams
 
 
-class Chat(Durable):
-    fields = fields(lines=quorate.Table[int, str], tokens=int)
+@dataclass
+class ChatState:
+    lines: quorate.Table[int, str]
+    tokens: int = 0
 
+
+class Chat(Durable[ChatState]):
     def say(self, text: str) -> None:
-        self.state["lines"][self.length()] = text
+        self.state.lines[self.length()] = text
 
     def length(self) -> int:
-        return len(self.state["lines"])
+        return len(self.state.lines)
 
     @quorate.reentrant
     @quorate.idempotent
@@ -307,7 +315,7 @@ class Chat(Durable):
         number = quorate.stream_position()
         while True:
             while number < self.length():
-                yield self.state["lines"][number]
+                yield self.state.lines[number]
                 number += 1
             await asyncio.sleep(0.5)
 
@@ -320,7 +328,7 @@ class Chat(Durable):
                 if number == 2 and trouble == "hangs":
                     await asyncio.Event().wait()
                 await asyncio.sleep(0.0001)
-                self.state["tokens"] = number
+                self.state.tokens = number
                 yield number
 
 
@@ -328,7 +336,6 @@ class Chat(Durable):
 @pytest.mark.parametrize(
     ("trouble", "error"), [("raises", KeyError), ("hangs", TimeoutError), ("goes on", TimeoutError)]
 )
-@either_state
 def test_the_reader_of_a_stream_gets_the_error_of_its_method(trouble: str, error: type[Exception]) -> None:
     """orleans#9384: the error of a generator never reached its reader. Here it may be that of a time limit."""
 
@@ -345,7 +352,6 @@ def test_the_reader_of_a_stream_gets_the_error_of_its_method(trouble: str, error
 
 
 @pytest.mark.parametrize("then", ["call", "read"])
-@either_state
 def test_a_quiet_stream_ends_with_the_entity_that_is_deleted(then: str) -> None:
     """orleans#8958: a generator that waited for its next item could not be cancelled. Here a deletion ends it."""
     got: list[str] = []
@@ -377,15 +383,18 @@ def test_a_quiet_stream_ends_with_the_entity_that_is_deleted(then: str) -> None:
 # Calls with a key, and late calls
 
 
-class Account(Durable):
-    fields = fields(paid=int)
+@dataclass
+class AccountState:
+    paid: int = 0
 
+
+class Account(Durable[AccountState]):
     def pay(self, order: object) -> int:
-        self.state["paid"] = paid = int(self.state.get("paid", 0)) + 1
+        self.state.paid = paid = self.state.paid + 1
         return paid
 
     async def close(self) -> int:
-        paid = int(self.state.get("paid", 0))
+        paid = self.state.paid
         await self.retire()
         return paid
 
@@ -399,7 +408,6 @@ EQUAL = {
 
 
 @pytest.mark.parametrize("case", EQUAL)
-@either_state
 def test_a_repetition_with_equal_arguments_gets_the_saved_reply(case: str) -> None:
     """powertools#638: the order of a request's attributes decided whether it counted as a repetition."""
 
@@ -411,7 +419,6 @@ def test_a_repetition_with_equal_arguments_gets_the_saved_reply(case: str) -> No
     simulate(main)
 
 
-@either_state
 def test_a_repetition_after_a_deploy_that_adds_a_field_gets_the_saved_reply() -> None:
     """powertools#638, with a dataclass that has gained a field with a default."""
     old = make_dataclass("Order", [("cents", int)], frozen=True)
@@ -433,7 +440,6 @@ def test_a_repetition_after_a_deploy_that_adds_a_field_gets_the_saved_reply() ->
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["pay", "close"])
-@either_state
 def test_a_call_with_a_key_whose_reply_is_lost_is_not_answered_by_a_second_run(method: str) -> None:
     """powertools#8049: a request was carried out again after its first attempt had got no reply."""
 
@@ -461,19 +467,22 @@ def test_a_call_with_a_key_whose_reply_is_lost_is_not_answered_by_a_second_run(m
     simulate(main)
 
 
-class Lamp(Durable):
-    fields = fields(switched=quorate.Table[int, str])
+@dataclass
+class LampState:
+    switched: quorate.Table[int, str]
+
+
+class Lamp(Durable[LampState]):
     drop_late_calls = True
 
     def switch(self, to: str) -> None:
-        self.state["switched"][len(self.state["switched"])] = to
+        self.state.switched[len(self.state.switched)] = to
 
     def switched(self) -> list[str]:
-        return list(self.state["switched"].values())
+        return list(self.state.switched.values())
 
 
 @pytest.mark.parametrize("ahead_s", [0, 50, -50])
-@either_state
 def test_clocks_that_differ_drop_no_call_that_is_in_time(ahead_s: float) -> None:
     """orleans#1524: calls expired on arrival at machines whose clocks were 50 s ahead."""
 

@@ -4,9 +4,10 @@ import asyncio
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
+from tests.models import Nothing
 
 
-class Desk(quorate.Durable, name="desk"):
+class Desk(quorate.Durable[Nothing], name="desk"):
     def ping(self):
         pass
 

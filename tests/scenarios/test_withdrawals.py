@@ -13,7 +13,7 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.loop_thread import LoopThread
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing.route_machine import Route
-from tests.modelled import either_state
+from tests.models import Nothing
 
 paid = []
 
@@ -32,7 +32,7 @@ class Till(quorate.GenServer):
         yield what
 
 
-class Wallet(Till, quorate.Durable, name="wallet"):
+class Wallet(Till, quorate.Durable[Nothing], name="wallet"):
     pass
 
 
@@ -72,7 +72,6 @@ async def give_up(ref, kind, *, keyed):
 
 
 @pytest.mark.parametrize("strict", [False, True])
-@either_state
 def test_calls_that_wait_for_an_owner_are_withdrawn(strict):
     kind = Strict if strict else Wallet
 
@@ -106,7 +105,6 @@ def test_calls_that_wait_for_a_link_are_withdrawn():
 
 
 @pytest.mark.parametrize("keyed", [False, True])
-@either_state
 def test_a_withdrawn_repeat_is_a_timeout_with_an_unknown_outcome(keyed):
     async def scenario(sim, node):
         ref = node.entity(Wallet, 1).within(15)
@@ -120,7 +118,6 @@ def test_a_withdrawn_repeat_is_a_timeout_with_an_unknown_outcome(keyed):
     play(scenario)
 
 
-@either_state
 def test_a_call_that_has_waited_and_was_then_sent_has_an_unknown_outcome():
     async def scenario(sim, node):
         with pytest.raises(quorate.CallTimeout) as caught:

@@ -8,7 +8,7 @@
     async with running(store=url, states=url) as node:
         await ledger.check(node)
 
-Without `states`, the writes go to the log of the store. Every second account has a model.
+Without `states`, the writes go to the log of the store.
 """
 
 import asyncio
@@ -22,21 +22,13 @@ PATIENCE_S = 60.0  # for what has to happen; no test that passes waits that long
 LOOK_S = 0.05
 
 
-class Account(quorate.Durable, name="account"):
-    def post(self, number):
-        self.state["numbers"] = [*self.state.get("numbers", []), number]
-
-    def numbers(self):
-        return list(self.state.get("numbers", []))
-
-
 @dataclass
 class Books:
     rows: quorate.Table[int, int | str]
     numbers: list[int | str] = field(default_factory=list)
 
 
-class TypedAccount(Account, quorate.Durable[Books], name="typed-account"):
+class Account(quorate.Durable[Books], name="account"):
     """Keeps each number in a field and in a row, which have to agree."""
 
     def post(self, number):
@@ -48,13 +40,10 @@ class TypedAccount(Account, quorate.Durable[Books], name="typed-account"):
         return list(self.state.numbers)
 
 
-ACCOUNTS = (Account, TypedAccount)
-
-
 @asynccontextmanager
 async def running(*name, exports=(), **options):
     """A node that runs the accounts, and is ready."""
-    async with quorate.Node(*name, exports=[*ACCOUNTS, *exports], **options) as node:
+    async with quorate.Node(*name, exports=[Account, *exports], **options) as node:
         async with asyncio.timeout(PATIENCE_S):
             await node.ready()
         yield node
@@ -79,7 +68,7 @@ class Ledger:
         self._numbers = itertools.count(1)
 
     def account(self, node, key):
-        return node.entity(ACCOUNTS[self.keys.index(key) % 2], key)
+        return node.entity(Account, key)
 
     async def attempt(self, node, timeout_s=1.0):
         """Try one write to each account, concurrently. Returns how many were acknowledged."""

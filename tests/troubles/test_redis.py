@@ -134,8 +134,9 @@ def test_no_account_starts_empty_between_a_flush_and_the_end_of_a_restore(server
     run(main())
 
 
-@pytest.mark.parametrize("key", ["account 0", "account 1"], ids=["plain", "modelled"])
-def test_lost_writes_are_reported_and_none_is_acknowledged_on_top_of_them(server, key, caplog):
+def test_lost_writes_are_reported_and_none_is_acknowledged_on_top_of_them(server, caplog):
+    key = "account 0"
+
     async def main():
         async with server.written() as node:
             server.admin.save()

@@ -25,7 +25,7 @@ from tests.core.links.support import free_port
 from tests.registry.support import configure_hosts
 from tests.support import run
 
-from .ledger import ACCOUNTS, Ledger, running, until
+from .ledger import Account, Ledger, running, until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="needs its locks")]
 
@@ -57,7 +57,7 @@ class User:
         return [Path(f"{self.file}{ending}") for ending in ENDINGS]
 
     def node(self, *exports):
-        return quorate.Node(exports=[*ACCOUNTS, *exports], **self.options)
+        return quorate.Node(exports=[Account, *exports], **self.options)
 
     @asynccontextmanager
     async def written(self, *exports):

@@ -1,19 +1,25 @@
 """The types of `node.entities`. Type checkers read this file, and nothing runs it."""
 
+from dataclasses import dataclass
 from typing import assert_type
 
 from quorate import Durable, EntityInfo, Node
 
 
-class Chat(Durable):
+@dataclass
+class Lines:
+    lines: dict[str, str]
+
+
+class Chat(Durable[Lines]):
     def length(self, of: str) -> int:
-        return len(self.state[of])
+        return len(self.state.lines[of])
 
     async def title(self) -> str:
         return ""
 
 
-class Other(Durable):
+class Other(Durable[Lines]):
     def ping(self) -> None:
         pass
 

@@ -25,12 +25,6 @@ class Mailer(quorate.Singleton[None]):
         assert_type(self.node, quorate.Node)
 
 
-class Untyped(quorate.Durable):
-    def count(self) -> None:
-        self.state["n"] = self.state.get("n", 0) + 1
-        self.state.n = 1  # type: ignore[attr-defined]
-
-
 class Wallet(quorate.Durable[Purse], name="wallet"):
     def credit(self, cents: int) -> int:
         return cents

@@ -4,9 +4,10 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from typing import assert_type
 
 import quorate
+from tests.models import Nothing
 
 
-class Chat(quorate.Durable):
+class Chat(quorate.Durable[Nothing]):
     @quorate.idempotent
     @quorate.reentrant
     @quorate.yields_unsaved

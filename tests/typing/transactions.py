@@ -15,12 +15,6 @@ class Purse:
     cents: int = 0
 
 
-class Bare(quorate.Durable):
-    async def close(self) -> None:
-        assert_type(self.state, quorate.StoredState)
-        await self.retire()
-
-
 class Base(quorate.Durable[M]):
     def show(self) -> M:
         return self.state

@@ -1,6 +1,5 @@
 """msgpack sends a `frozendict` as a dict, so the receiver restores it, or its annotation gets advice."""
 
-import json
 import re
 import sys
 import weakref
@@ -162,10 +161,14 @@ def test_a_call_is_recognised_whose_field_an_earlier_release_had_loaded_as_a_dic
     class Order:
         rates: Rates
 
-    class Till(quorate.Durable, name="till"):
+    @dataclass
+    class TillState:
+        paid: int = 0
+
+    class Till(quorate.Durable[TillState], name="till"):
         def pay(self, order: Order) -> int:
-            self.state["paid"] = self.state.get("paid", 0) + 1
-            return self.state["paid"]
+            self.state.paid += 1
+            return self.state.paid
 
     with quorate.Sandbox(Till) as box:
         once = box.entity(Till, "k").once("pay-1")
@@ -175,19 +178,3 @@ def test_a_call_is_recognised_whose_field_an_earlier_release_had_loaded_as_a_dic
 def test_a_field_restores_those_in_a_deque():
     codec = codec_of(kind := dataclass_of(Final[deque[Rates]]))
     assert repr(codec.decode(codec.encode(kind(deque([ONE])))).x) == repr(deque([ONE]))
-
-
-def test_a_frozen_key_is_exported_and_imported():
-    class Cache(quorate.Durable, name="cache"):
-        def put(self) -> None:
-            self.state["rows"]["a"] = {ONE: 1, (ONE,): {ONE}}
-
-        def get(self) -> str:
-            return repr(self.state["rows"]["a"])
-
-    with quorate.Sandbox(Cache) as box:
-        box.entity(Cache, "k").call(Cache.put)
-        line = box.entities(Cache).export_state("k")
-    with quorate.Sandbox(Cache) as box:
-        box.entities(Cache).import_state(json.loads(json.dumps(line)), create=True)
-        assert box.entity(Cache, "k").call(Cache.get) == repr({ONE: 1, (ONE,): {ONE}})

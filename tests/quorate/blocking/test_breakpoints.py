@@ -23,13 +23,19 @@ APP = """
     from tools import *
     logging.basicConfig(level="WARNING")
 
-    class Cart(quorate.Durable):
+    from dataclasses import dataclass
+
+    @dataclass
+    class Count:
+        n: int = 0
+
+    class Cart(quorate.Durable[Count]):
         async def add(self, stop):
             if stop:
                 breakpoint()
             await asyncio.sleep(0.01)
-            self.state["n"] = self.state.get("n", 0) + 1
-            return self.state["n"]
+            self.state.n += 1
+            return self.state.n
 
     @quorate.only_one("poller")
     def poll(own):

@@ -145,7 +145,12 @@ def test_the_classes_of_a_script_have_the_same_names_in_the_child(programs: Prog
     programs.write(
         script=HEAD
         + """
-    class Cart(quorate.Durable): ...
+    from dataclasses import dataclass
+
+    @dataclass
+    class Nothing: ...
+
+    class Cart(quorate.Durable[Nothing]): ...
 
     @quorate.only_one("poller")
     def poll(own):

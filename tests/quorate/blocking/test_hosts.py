@@ -157,10 +157,16 @@ CALLER = """
     import pathlib, quorate
     from tools import *
 
-    class Counter(quorate.Durable):
+    from dataclasses import dataclass
+
+    @dataclass
+    class Count:
+        n: int = 0
+
+    class Counter(quorate.Durable[Count]):
         def add(self):
-            self.state["n"] = self.state.get("n", 0) + 1
-            return self.state["n"]
+            self.state.n += 1
+            return self.state.n
 
     @quorate.every(0.1)
     def count():

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -17,9 +18,14 @@ from .test_terminal import Terminal
 pytestmark = pytest.mark.long
 
 
-class Chat(Durable, name="Chat"):
+@dataclass
+class ChatState:
+    last: str | None = None
+
+
+class Chat(Durable[ChatState], name="Chat"):
     async def say(self, text: object) -> None:
-        self.state["last"] = text
+        self.state.last = text
         await self.set_reminder(self.say, "bye", after_s=3600, name="farewell")
 
 

@@ -12,6 +12,7 @@ from quorate.cli import main as command
 from quorate.dashboard.names import Names
 from quorate.metrics import NodeCollector
 from quorate.registry.records.keys import TROUBLES
+from tests.models import Nothing
 from tests.quorate.test_entity_commands import HOSTILE, running, url  # noqa: F401 -- a fixture
 from tests.support import run
 
@@ -103,7 +104,7 @@ class Reminding:
         fail_unless_mended(text)
 
 
-class Cart(Reminding, quorate.Durable, name="Cart"):
+class Cart(Reminding, quorate.Durable[Nothing], name="Cart"):
     async def linger(self) -> None:
         await self.set_reminder(self.hang, after_s=0)
 
@@ -115,7 +116,7 @@ class Basket(Reminding, quorate.Singleton, name="Basket"):
     pass
 
 
-class Unborn(quorate.Durable, name="Unborn"):
+class Unborn(quorate.Durable[Nothing], name="Unborn"):
     def take_over(self, state):
         fail_unless_mended("start")
 

@@ -4,6 +4,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import httpx
@@ -152,9 +153,14 @@ def test_a_page_without_a_login_is_refused_with_a_cure_that_works() -> None:
     asyncio.run(main())
 
 
-class Diary(quorate.Durable, name="Diary"):
+@dataclass
+class DiaryState:
+    text: str = ""
+
+
+class Diary(quorate.Durable[DiaryState], name="Diary"):
     def write(self, text: str) -> None:
-        self.state["text"] = text
+        self.state.text = text
 
 
 @pytest.mark.parametrize("options", [{}, {"show_states": True}])

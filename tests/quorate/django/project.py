@@ -43,10 +43,16 @@ FILES = {
         def say(*words):
             os.write(1, (" ".join(map(str, words)) + "\\n").encode())
 
-        class Visits(quorate.Durable, name="visits"):
+        from dataclasses import dataclass
+
+        @dataclass
+        class Count:
+            n: int = 0
+
+        class Visits(quorate.Durable[Count], name="visits"):
             def add(self):
-                self.state["n"] = self.state.get("n", 0) + 1
-                return self.state["n"]
+                self.state.n += 1
+                return self.state.n
 
             async def rows(self):
                 rows = ContentType.objects.filter(app_label="made")

@@ -32,7 +32,12 @@ def patiently(who):
     except Error:
         pass
 
-class Row(quorate.Durable, name="row"):
+from dataclasses import dataclass
+
+@dataclass
+class Nothing: ...
+
+class Row(quorate.Durable[Nothing], name="row"):
     async def method(self):
         await sync_to_async(patiently)("method")
         await self.set_reminder(self.remind, after_s=0)

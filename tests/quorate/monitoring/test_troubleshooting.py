@@ -23,6 +23,7 @@ from quorate.consensus import Put
 from quorate.core.runtime.real import RealClock, real_runtime
 from quorate.core.runtime.real_disk import RealDisk, RealFile
 from tests.core.links.support import until
+from tests.models import Nothing
 from tests.quorate.node_in_thread import COOKIE
 from tests.quorate.test_node import names
 from tests.support import run
@@ -239,7 +240,7 @@ async def a_drain_does_not_finish(cluster: Cluster, patch: pytest.MonkeyPatch) -
 
 
 async def something_keeps_failing(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
-    class Cart(quorate.Durable, name="cart"):
+    class Cart(quorate.Durable[Nothing], name="cart"):
         async def checkout(self) -> None:
             await self.set_reminder(self.mail, after_s=0)
 
@@ -264,7 +265,7 @@ async def a_job_is_late_or_has_failed(cluster: Cluster, patch: pytest.MonkeyPatc
 
 
 async def a_message_is_not_delivered(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
-    class Wallet(quorate.Durable, name="wallet"):
+    class Wallet(quorate.Durable[Nothing], name="wallet"):
         def pay(self) -> None:
             self.node.entity(Wallet, "bob").after_save(Wallet.credit, 40)
 

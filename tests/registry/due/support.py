@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import dataclass, field
 
-from quorate import Durable, commit, raises
+from quorate import Durable, Singleton, commit, raises
 
 
 @dataclass
@@ -79,7 +79,11 @@ class PartitionedBell(Bell, name="partitioned bell"):
     partitioned = True
 
 
-class PlainBell(Durable, name="bell"):
+class PlainBell(Singleton[None], name="bell"):
+    """It has its reminders in the coordination store."""
+
+    idle_after_s = 1.0
+
     async def set(self, method, /, *args, **when):
         await self.set_reminder(getattr(self, method), *args, **when)
 

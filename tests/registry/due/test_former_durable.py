@@ -4,10 +4,11 @@ import pytest
 
 from quorate import Durable, Name, Ref, Singleton
 from quorate.jepsen_like import simulate
+from tests.models import Nothing
 
 from .support import deploy, seen
 from .test_hints import Batching, alone
-from .test_row_reminders import rows_in
+from .test_reminder_rows import rows_in
 
 pytestmark = pytest.mark.parametrize("form", ["entity", "singleton", "partitioned"])
 
@@ -32,7 +33,7 @@ class Methods:
 
 
 def run(form, before, after=()):
-    class Stored(Methods, Durable, name="bell"):
+    class Stored(Methods, Durable[Nothing], name="bell"):
         partitioned = form == "partitioned"
 
     class Unstored(Methods, Singleton[None], name="bell"):

@@ -127,7 +127,7 @@ def test_a_delivery_that_is_cut_off_changes_the_state_once_and_only_a_death_coun
     assert caplog.text.count("was interrupted by") == (not orderly)
 
 
-def test_reminders_follow_a_class_that_gains_a_model_and_loses_it_again():
+def test_reminders_follow_a_class_that_becomes_durable():
     async def main():
         async with alone(PlainBell) as sim:
             ref = await find(sim, PlainBell, entity=True)
@@ -140,14 +140,9 @@ def test_reminders_follow_a_class_that_gains_a_model_and_loses_it_again():
             await ref.call(Bell.cancel, "b")
             await ref.call(Bell.set, "ring", "new c", after_s=8, name="c")
             assert await ref.call(Bell.look) == (["a"], ["c", "d", "e"])
-            await deploy(sim, PlainBell)
-            await sim.run_for(10)
-            assert seen.rang == ["a", "new c"]
-            await (await find(sim, PlainBell, entity=True)).call(PlainBell.cancel, "d")
-            await sim.run_for(20)
-            await deploy(sim, Bell)
-            assert await (await find(sim, Bell, entity=True)).call(Bell.look) == (["a"], [])
-            assert seen.rang == ["a", "new c", "e"]
+            await ref.call(Bell.cancel, "d")
+            await sim.run_for(30)
+            assert await ref.call(Bell.look) == (["a", "new c", "e"], [])
 
     simulate(main)
 

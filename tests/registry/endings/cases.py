@@ -42,7 +42,6 @@ class Case(NamedTuple):
     """Undeclared errors end only the first `failures` runs. `IN_TURN` is a `@reentrant` method without `reentrant_reminders`."""
 
     way: str
-    model: bool
     kind: str
     idempotent: bool
     commit: str
@@ -50,7 +49,7 @@ class Case(NamedTuple):
     failures: int = 1
 
     def __str__(self):
-        return f"{self.way}, {'model' if self.model else 'no model'}, {'idempotent ' * self.idempotent}{self.kind}, {self.commit}, {self.end}"
+        return f"{self.way}, {'idempotent ' * self.idempotent}{self.kind}, {self.commit}, {self.end}"
 
     @property
     def has_last_block(self):
@@ -58,7 +57,7 @@ class Case(NamedTuple):
 
     @property
     def needs_blocks(self):
-        return self.model and self.kind in (REENTRANT, REENTRANT_GENERATOR)
+        return self.kind in (REENTRANT, REENTRANT_GENERATOR)
 
     @property
     def streams(self):
@@ -69,10 +68,8 @@ class Case(NamedTuple):
         return RETURNS if is_error and run > self.failures else self.end
 
 
-def cases_of(way, model):
-    cases = (
-        Case(way, model, *rest) for rest in product(FUNCTIONS + GENERATORS, (False, True), COMMITS, ENDS)
-    )
+def cases_of(way):
+    cases = (Case(way, *rest) for rest in product(FUNCTIONS + GENERATORS, (False, True), COMMITS, ENDS))
     return [case for case in cases if _can_be_written(case) and not _repeats_another(case)]
 
 
@@ -82,7 +79,7 @@ def _can_be_written(case):
 
 
 def _repeats_another(case):
-    never_reaches_its_end = (case.has_last_block and not case.model) or (case.streams and case.way != CALL)
+    never_reaches_its_end = case.streams and case.way != CALL
     return (
         (case.idempotent and case.way in (CAST, TIMER, REMINDER))
         or (case.kind == IN_TURN and case.way != REMINDER)
@@ -135,10 +132,7 @@ class Methods:
         self._add("refund")
 
     def _add(self, change):
-        if self.case.model:
-            self.state.changes += f" {change}"
-        else:
-            self.state["changes"] = f"{self.state.get('changes', '')} {change}"
+        self.state.changes += f" {change}"
 
     def _begin(self):
         self.witness.runs[self.name] += 1
@@ -186,9 +180,7 @@ def class_of(case, name):
         def work(self, message=None):
             self._change_and_raise(self._begin())
             if case.end == RETIRES:
-                retirement = self.retire()
-                if not case.model:
-                    return _result_after(retirement)
+                self.retire()
             return "result"
 
     elif case.streams:
@@ -211,7 +203,7 @@ def class_of(case, name):
     members = {"case": case, "handle_info" if case.way == TIMER else "work": work}
     if case.kind == REENTRANT:
         members["reentrant_reminders"] = True
-    return type(name, (WithModel if case.model else WithoutModel,), members, name=name)
+    return type(name, (Subject,), members, name=name)
 
 
 async def _result_after(work):
@@ -219,18 +211,14 @@ async def _result_after(work):
     return "result"
 
 
-class WithModel(Methods, quorate.Durable[Changes]):
-    pass
-
-
-class WithoutModel(Methods, quorate.Durable):
+class Subject(Methods, quorate.Durable[Changes]):
     pass
 
 
 def sender_to(receiver):
     """Each receiver has a class of senders, because the operator's list has an entry for each class."""
 
-    class Sender(quorate.Durable, name=f"to-{receiver.__name__}"):
+    class Sender(quorate.Durable[Changes], name=f"to-{receiver.__name__}"):
         def __init__(self, witness):
             self.witness = witness
 

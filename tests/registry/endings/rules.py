@@ -41,8 +41,6 @@ def refusal(case):
     """The words of the error for a combination that can never work, or None."""
     if case.streams and case.way != CALL:
         return "only `call` can have a key" if case.way == KEYED else "generator"
-    if case.has_last_block and not case.model:
-        return "needs a class with a model"
     if case.way == KEYED and case.end == RETIRES and not case.has_last_block:
         return "a call with a key cannot retire"
     return None
@@ -101,9 +99,7 @@ class Story:
             self._tell_caller("result")
         elif end == DECLINES and way != TIMER:  # a callback has no declared errors
             has_committed = way in OUTBOXES and self.now.record == BEGUN
-            self._commit(
-                () if case.model else changes, DONE if is_done else STUCK if has_committed else REFUSED
-            )
+            self._commit((), DONE if is_done else STUCK if has_committed else REFUSED)
             if is_done or way not in OUTBOXES:
                 self._tell(*UNANSWERED.get(way, ()))
             self._tell_caller("result" if is_done else "Declined")
@@ -116,8 +112,6 @@ class Story:
 
     def _commit(self, changes, record):
         saved = self.now._replace(changes=self.now.changes + changes)
-        if self.case.way == REMINDER and not self.case.model:  # its record is a write of its own
-            self._store(saved)
         self._store(saved._replace(record=self._recorded(record)))
 
     def _recorded(self, record):

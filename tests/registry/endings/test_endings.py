@@ -11,10 +11,9 @@ from .trials import Trial, staged
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("model", [True, False], ids=["model", "no model"])
 @pytest.mark.parametrize("way", WAYS)
-def test_each_kind_of_method_ends_by_the_rules_with_a_kill_at_each_commit(way, model, caplog):
-    cases = cases_of(way, model)
+def test_each_kind_of_method_ends_by_the_rules_with_a_kill_at_each_commit(way, caplog):
+    cases = cases_of(way)
 
     async def main():
         async with staged(cases, caplog) as stage:
@@ -34,8 +33,7 @@ def test_each_kind_of_method_ends_by_the_rules_with_a_kill_at_each_commit(way, m
 @pytest.mark.parametrize("way", DELIVERIES)
 def test_a_delivery_that_keeps_failing_saves_nothing_and_is_repeated_and_listed(way, caplog):
     trials = [
-        Trial(Case(way, model, kind, idempotent=False, commit=NEVER, end=end, failures=1000))
-        for model in (True, False)
+        Trial(Case(way, kind, idempotent=False, commit=NEVER, end=end, failures=1000))
         for kind in (DEF, ASYNC, REENTRANT)
         for end in (FAILS, RETRIES)
     ]

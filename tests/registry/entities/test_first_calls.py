@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections import Counter
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from functools import cache
 from statistics import median
 
@@ -16,10 +17,15 @@ from quorate.registry.records.keys import OWNERS, WANTS, encode_name, entities_p
 TRIP_S = 0.03
 
 
-class Tally(quorate.Durable, name="tally"):
+@dataclass
+class TallyState:
+    count: int = 0
+
+
+class Tally(quorate.Durable[TallyState], name="tally"):
     def add(self):
-        self.state["count"] = self.state.get("count", 0) + 1
-        return self.state["count"]
+        self.state.count += 1
+        return self.state.count
 
     async def add_slowly(self):
         await asyncio.sleep(1)

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -13,6 +14,7 @@ import pydantic
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
+from pydantic import BaseModel
 
 import quorate
 from quorate.cli.json_text import json_text
@@ -78,16 +80,18 @@ class Order(quorate.Durable[State], name="order"):
         return self.cached, self.fence
 
 
-class Plain(quorate.Durable, name="plain"):
-    def put(self, anything, items: list[Item]):
-        self.state["value"] = [anything, items]
-        self.state["rows"][1, "a"] = anything
+class Loose(BaseModel):
+    a: int = 0
+    value: Any = None
+    rows: quorate.Table[Any, Any]
 
-    def remove(self, name):
-        del self.state[name]
+
+class Plain(quorate.Durable[Loose], name="plain"):
+    def put(self, anything):
+        self.state.value, self.state.rows[1, "a"] = anything, deepcopy(anything)
 
     def read(self):
-        return [self.state["value"], dict(self.state["rows"])]
+        return [self.state.value, dict(self.state.rows)]
 
 
 @dataclass
@@ -142,7 +146,7 @@ def test_an_export_and_an_import_give_equal_states(key, anything, items):
     async def steps(node):
         await node.entity(Order, key).call(Order.fill, items)
         await node.entity(Order, key).call(Order.put, anything=anything)
-        await node.entity(Plain, key).call(Plain.put, [anything, {1: b"", "1": ()}], items)
+        await node.entity(Plain, key).call(Plain.put, [anything, {1: b"", "1": ()}])
         for kind in (Order, Plain):
             them, ref = node.entities(kind), node.entity(kind, key)
             line, before = await edited(them, key), await ref.call(kind.read)
@@ -195,17 +199,6 @@ def test_a_value_takes_no_type_from_its_neighbour_or_position():
     run(steps)
 
 
-def test_a_misspelt_field_is_refused_without_a_model():
-    async def steps(node):
-        await node.entity(Plain, 1).call(Plain.put, 1, [Item()])
-        line = await edited(node.entities(Plain), 1)
-        line["state"]["value"][1][0]["prise"] = 1
-        with pytest.raises(ValueError, match="prise"):
-            await node.entities(Plain).import_state(line)
-
-    run(steps)
-
-
 @pytest.mark.parametrize(("overwrite", "cents"), [(False, 0), (True, 0), (True, 1)])
 def test_a_repeated_import_undoes_no_later_write(overwrite, cents):
     async def steps(node):
@@ -220,15 +213,6 @@ def test_a_repeated_import_undoes_no_later_write(overwrite, cents):
         assert await orders.import_state(line, overwrite=overwrite) == "repeated"
         await orders.delete(1)
         assert await orders.import_state(line, create=True) == "created"
-
-    run(steps)
-
-
-def test_an_imported_state_that_is_emptied_leaves_nothing():
-    async def steps(node):
-        await node.entities(Plain).import_state({"key": 1, "state": {"a": 1}, "version": 0}, create=True)
-        await node.entity(Plain, 1).call(Plain.remove, "a")
-        assert (await node.entities(Plain).export_state(1))["last_import"] == ""
 
     run(steps)
 

@@ -1,6 +1,7 @@
 """What becomes of casts and calls while the last nodes drain."""
 
 import asyncio
+from dataclasses import dataclass
 
 import pytest
 
@@ -8,7 +9,12 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 
 
-class Relay(quorate.Durable, name="relay"):
+@dataclass
+class RelayState:
+    count: int = 0
+
+
+class Relay(quorate.Durable[RelayState], name="relay"):
     idle_after_s = 5.0
 
     async def begin(self, keys, work_s=1):
@@ -16,12 +22,12 @@ class Relay(quorate.Durable, name="relay"):
         self.pass_on(keys)
 
     def pass_on(self, keys):
-        self.state["count"] = self.count() + 1
+        self.state.count = self.count() + 1
         if keys:
             self.node.entity(Relay, keys[0]).cast(Relay.pass_on, keys[1:])
 
     def count(self):
-        return self.state.get("count", 0)
+        return self.state.count
 
 
 def counts(sim, keys="abc", on="n1", timeout_s=20):

@@ -44,22 +44,17 @@ class Typed(Methods, quorate.Durable[Bill]):
     pass
 
 
-class Untyped(Methods, quorate.Durable):
-    pass
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("kind", [Typed, Untyped])
 @pytest.mark.parametrize("name", ["charge_plainly", "charge_slowly", "charge_beside"])
-def test_a_failure_names_the_class_the_key_and_the_method(kind, name, caplog):
+def test_a_failure_names_the_class_the_key_and_the_method(name, caplog):
     caplog.set_level(logging.DEBUG, "quorate.process")  # similar failures are summarised
     caplog.set_level(logging.DEBUG, "quorate.registry")
-    with quorate.Sandbox(kind) as box:
+    with quorate.Sandbox(Typed) as box:
         for way in ("call", "cast", "after_save", "reminder"):
             key = f"order by {way}"
-            box.entity(kind, key if way == "reminder" else "shop").call(kind.send, way, name, key)
+            box.entity(Typed, key if way == "reminder" else "shop").call(Typed.send, way, name, key)
             box.advance(2)
             lines = [line for line in caplog.messages if key in line and "ConnectionError" in line]
-            assert lines and all(kind.__name__ in line and name in line for line in lines), lines
+            assert lines and all(Typed.__name__ in line and name in line for line in lines), lines
         box.problems()
     assert not any("secret" in line or "runs the singleton" in line for line in caplog.messages)

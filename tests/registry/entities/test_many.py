@@ -4,11 +4,12 @@ import asyncio
 import gc
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
 import pytest
 
-from quorate import CallerError, DoesNotStart, Durable, Node, ProcessConfig, RemoteError, Singleton
+from quorate import CallerError, DoesNotStart, Durable, Node, ProcessConfig, RemoteError, Singleton, Table
 from quorate.core import Backlog, sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
@@ -43,11 +44,16 @@ class Few(Tally):
         return self.pid.serial
 
 
-class BriefDurable(Durable):
+@dataclass
+class BriefDurableState:
+    calls: Table[str, int]
+
+
+class BriefDurable(Durable[BriefDurableState]):
     idle_after_s = 1.0
 
     def add(self) -> None:
-        self.state["calls"]["last"] = 1
+        self.state.calls["last"] = 1
 
 
 class Brief(Tally):

@@ -1,6 +1,7 @@
 """Singletons that share the owner of a partition behave like those with an owner of their own."""
 
 import asyncio
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -130,11 +131,16 @@ class Later(Bot, name="bot"):
     state_version = 1
 
 
-class Stored(Durable, name="stored"):
+@dataclass
+class Count:
+    count: int = 0
+
+
+class Stored(Durable[Count], name="stored"):
     partitioned = True
 
     def add(self) -> int:
-        self.state["count"] = count = int(self.state.get("count", 0)) + 1
+        self.state.count = count = self.state.count + 1
         return count
 
 

@@ -43,16 +43,6 @@ class Lasting(Cart, name="lasting"):
     idle_after_s = None
 
 
-class Plain(quorate.Durable, name="plain"):
-    idle_after_s = 1
-
-    def add(self, item: int) -> None:
-        self.state["items"] = [item]
-
-    async def add_later(self, item: int, after_s: float) -> None:
-        await self.set_reminder(Plain.add, item, after_s=after_s)
-
-
 class Notes(quorate.Singleton[list[int]], name="notes"):
     idle_after_s = 1
 
@@ -69,11 +59,14 @@ class Notes(quorate.Singleton[list[int]], name="notes"):
         self.items.append(item)
         return self.items
 
+    async def add_later(self, item: int, after_s: float) -> None:
+        await self.set_reminder(Notes.add, item, after_s=after_s)
+
 
 def run(steps, store="sql", **options):
     async def main():
         async with Simulation(
-            seed=1, nodes=3, store=store, exports=[Cart, Lasting, Plain, Notes], start=False
+            seed=1, nodes=3, store=store, exports=[Cart, Lasting, Notes], start=False
         ) as sim:
             for name in sim.names:
                 sim.configure(name, **options)
@@ -199,7 +192,7 @@ def test_a_draining_node_releases_entities_that_rest():
 
 
 @pytest.mark.parametrize("store", ["sql", "raft"])
-@pytest.mark.parametrize("reminds", [None, Lasting, Plain])
+@pytest.mark.parametrize("reminds", [None, Lasting])
 def test_a_partition_of_a_dead_node_starts_only_if_it_may_have_something_due(store, reminds):
     async def steps(sim):
         kind = reminds or Lasting
@@ -304,9 +297,9 @@ def test_a_released_partition_starts_for_its_reminder(store, kills):
 
 def test_a_reminder_in_the_coordination_store_keeps_the_owner():
     async def steps(sim):
-        await call(sim, "n1", Plain.add_later, 1, 8, kind=Plain)
+        await call(sim, "n1", Notes.add_later, 1, 8, kind=Notes)
         await sim.run_for(8 + RELEASED_S)
-        assert await stored(sim, kind=Plain) == [1] and owners(sim) == []
+        assert owners(sim) == [] and await call(sim, "n1", Notes.add, 2, kind=Notes) == [1, 2]
 
     run(steps, "raft")
 

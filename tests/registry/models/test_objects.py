@@ -14,6 +14,7 @@ import quorate
 from quorate.cli import main as command
 from quorate.consensus import Timing
 from tests.core.links.support import free_port
+from tests.models import Nothing, store_by_name
 from tests.registry.states.support import Database
 from tests.registry.states.test_stores import KINDS, new_store
 from tests.support import run
@@ -140,40 +141,28 @@ class FormerItem:
     price: Decimal = Decimal("1.50")  # or `note` might be its former name
 
 
-class UntypedCart(quorate.Durable, name="cart"):
+class FormerCart(quorate.Durable[Nothing], name="cart"):
     state_types = (FormerItem,)
 
     def fill(self):
         item = FormerItem(1, FormerItem.__annotations__["plan"].FREE)
-        self.state["items"], self.state["history"], self.state["visits"] = {"tea": item}, {0: item}, 7
-        self.state["friend"] = None  # or `visits` might be its former name
+        # Without `friend`, `visits` might be its former name.
+        store_by_name({"items": {"tea": item}, "history": {0: item}, "visits": 7, "friend": None})
 
     def put(self, name, item):
-        assert isinstance(self.state["items"], quorate.Table)
-        self.state["items"][name] = item
-        return dict(self.state)
+        store_by_name({"items": {name: item}})
 
 
-def test_a_class_gains_a_model_and_loses_it_again(deploy):
-    async def call(kind, method, *args):
-        async with deploy(kind) as node:
-            return await node.entity(kind, "a").within(60).call(method, *args)
-
+def test_what_a_class_without_a_model_has_stored_is_read_and_its_other_names_are_kept(deploy):
     async def main():
-        await call(UntypedCart, UntypedCart.fill)
-        await call(Cart, Cart.add, "tea", 1)
-        state = await call(UntypedCart, UntypedCart.put, "ale", {"count": 5})
-        assert state["items"]["tea"] == {
-            "price": Decimal("1.50"),
-            "plan": 1,
-            "count": 2,
-            "note": FormerItem.note,
-        }
-        assert (state["visits"], state["history"][0].count) == (7, 1)
-        assert (await call(Cart, Cart.read)).items == {
-            "tea": Item(count=2, plan=Plan.FREE),
-            "ale": Item(count=5),
-        }
+        async with deploy(FormerCart) as node:
+            await node.entity(FormerCart, "a").within(60).call(FormerCart.fill)
+        async with deploy(Cart) as node:
+            cart = node.entity(Cart, "a").within(60)
+            await cart.call(Cart.add, "tea", 1)
+            assert (await cart.call(Cart.read)).items == {"tea": Item(count=2, plan=Plan.FREE)}
+            stored = (await node.entities(Cart).show("a")).state
+            assert (stored["visits"], stored["items"]["tea"]["note"]) == (7, FormerItem.note)
 
     run(main())
 
@@ -188,8 +177,8 @@ class UpgradedCart(Cart, name="cart"):
 
 def test_a_state_that_does_not_fit_waits_for_an_upgrade(deploy):
     async def main():
-        async with deploy(UntypedCart) as node:
-            await node.entity(UntypedCart, "a").within(60).call(UntypedCart.put, "tea", {"count": "III"})
+        async with deploy(FormerCart) as node:
+            await node.entity(FormerCart, "a").within(60).call(FormerCart.put, "tea", {"count": "III"})
         async with deploy(Cart) as node:
             with pytest.raises(quorate.QuorateError, match=r"self\.state\.items\.tea\.count"):
                 await node.entity(Cart, "a").within(60).call(Cart.add, "ale", 1)

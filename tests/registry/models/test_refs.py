@@ -4,10 +4,11 @@ import pytest
 from pydantic import BaseModel
 
 import quorate
+from tests.models import Nothing
 from tests.support import run
 
 
-class Greeter(quorate.Durable):
+class Greeter(quorate.Durable[Nothing]):
     def greet(self):
         return f"hello from {self.name}"
 

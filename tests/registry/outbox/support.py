@@ -89,14 +89,6 @@ class Typed(Methods, quorate.Durable[Book]):
         return self.state.items
 
 
-class Untyped(Methods, quorate.Durable):
-    def _add(self, item):
-        self.state["items"] = [*self.items(), item]
-
-    def items(self):
-        return self.state.get("items", [])
-
-
 class Plain(Methods, quorate.Singleton):
     def _add(self, item):
         pass
@@ -143,7 +135,7 @@ class Pair:
 
 
 def with_pair(receiver=None, **attributes):
-    """Make a test of `async def test(pair, ...)`. Its parameters `kind` and `style` choose the objects."""
+    """Make a test of `async def test(pair, ...)`. Its parameter `kind` chooses the objects."""
 
     def decorate(story):
         @functools.wraps(story)

@@ -1,6 +1,7 @@
 """An unsent message is due immediately, whatever the clock of its sender has said."""
 
 import asyncio
+from dataclasses import dataclass
 
 import pytest
 
@@ -8,7 +9,12 @@ from quorate import Durable
 from quorate.jepsen_like import Simulation, simulate
 
 
-class Account(Durable):
+@dataclass
+class AccountState:
+    credits: int = 0
+
+
+class Account(Durable[AccountState]):
     async def pay(self, retires):
         self.node.entity(Account, "b").after_save(Account.credit)
         if retires:
@@ -16,10 +22,10 @@ class Account(Durable):
 
     async def credit(self):
         await asyncio.sleep(1)
-        self.state["credits"] = self.credits() + 1
+        self.state.credits = self.credits() + 1
 
     def credits(self):
-        return self.state.get("credits", 0)
+        return self.state.credits
 
 
 @pytest.mark.parametrize("retires", [False, True])

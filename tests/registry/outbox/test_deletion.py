@@ -10,7 +10,6 @@ import quorate
 from .support import Book
 
 pytestmark = pytest.mark.long
-bases = pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
 
 
 class Methods:
@@ -54,17 +53,14 @@ class Methods:
         await self.retire()
 
     def fill(self):
-        if isinstance(self.state, Book):
-            self.state.items.append(1)
-        else:
-            self.state["items"] = [1]
+        self.state.items.append(1)
 
 
 @contextmanager
-def deleted(base, *methods, anew=False, **hooks):
+def deleted(*methods, anew=False, **hooks):
     """The provider is down until after the deletion and a crash."""
 
-    class Base(Methods, base):
+    class Base(Methods, quorate.Durable[Book]):
         pass
 
     kind = type("Shop", (Base,), {"sent": [], "is_down": True, **hooks})
@@ -83,17 +79,15 @@ def deleted(base, *methods, anew=False, **hooks):
         )
 
 
-@bases
-def test_mails_go_out_and_the_entity_stays_deleted(base):
-    with deleted(base, "mail_slowly", "close", "mail") as (kind, exists, refused):
+def test_mails_go_out_and_the_entity_stays_deleted():
+    with deleted("mail_slowly", "close", "mail") as (kind, exists, refused):
         assert (len(kind.sent), len(set(kind.sent)), exists, refused) == (3, 3, False, 0)
 
 
-@bases
 @pytest.mark.parametrize("anew", [False, True])
-def test_a_use_of_the_state_refuses_only_that_message(base, anew):
+def test_a_use_of_the_state_refuses_only_that_message(anew):
     methods = "read", "read_and_retry", "pass_on", "remind", "close", "mail"
-    with deleted(base, *methods, anew=anew) as (kind, exists, refused):
+    with deleted(*methods, anew=anew) as (kind, exists, refused):
         assert (len(kind.sent), exists, refused) == (2, anew, 4 + anew)
 
 
@@ -103,5 +97,5 @@ def test_a_mail_has_the_client_that_take_over_makes():
     def take_over(self, state):
         self.sent = sent
 
-    with deleted(quorate.Durable[Book], "read", "keep", "mail", take_over=take_over) as (_, _, refused):
+    with deleted("read", "keep", "mail", take_over=take_over) as (_, _, refused):
         assert (len(sent), refused) == (2, 2)

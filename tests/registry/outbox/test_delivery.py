@@ -9,9 +9,9 @@ from quorate.registry.state.stores.hints import DUE
 from quorate.registry.state.stores.owned import Owned
 from tests.contract.stage import CLIENT, FIRST, KINDS
 
-from .support import Methods, Plain, Typed, Untyped, refund, with_pair
+from .support import Methods, Plain, Typed, refund, with_pair
 
-kinds, styles = pytest.mark.parametrize("kind", KINDS), pytest.mark.parametrize("style", [Typed, Untyped])
+kinds = pytest.mark.parametrize("kind", KINDS)
 
 
 @pytest.fixture
@@ -28,9 +28,8 @@ def saves(monkeypatch):
 
 @pytest.mark.long
 @kinds
-@styles
 @with_pair()
-async def test_messages_arrive_once_and_in_order_across_a_crash(pair, kind, style):
+async def test_messages_arrive_once_and_in_order_across_a_crash(pair, kind):
     with pytest.raises(quorate.RemoteError):
         await pair.call(pair.a, "send_and_fail", pair.to, "undone")
     await pair.call(pair.a, "send", pair.to, *range(20))
@@ -76,9 +75,8 @@ async def test_a_dropped_message_lets_the_next_one_pass(pair):
 
 
 @pytest.mark.long
-@styles
 @with_pair(refund=refund)
-async def test_a_refusal_is_final_and_its_hook_has_its_effect_once(pair, style):
+async def test_a_refusal_is_final_and_its_hook_has_its_effect_once(pair):
     pair.seen.unwanted.add(1)
     pair.seen.broken.add("hook")
     await pair.call(pair.a, "send", pair.to, 1, 2)
@@ -91,9 +89,8 @@ async def test_a_refusal_is_final_and_its_hook_has_its_effect_once(pair, style):
 
 
 @pytest.mark.long
-@styles
 @with_pair()
-async def test_an_own_method_that_fails_is_repeated_with_back_off(pair, style):
+async def test_an_own_method_that_fails_is_repeated_with_back_off(pair):
     pair.seen.broken.add(1)
     await pair.call(pair.a, "send", pair.back, 1)
     await pair.sim.run_for(20)
@@ -115,9 +112,8 @@ async def test_without_a_hook_a_refused_message_waits_for_the_operator(pair, cap
     assert await pair.items(pair.b) == [2, 1]
 
 
-@styles
 @with_pair()
-async def test_a_method_that_is_partly_done_runs_again_only_when_asked(pair, style):
+async def test_a_method_that_is_partly_done_runs_again_only_when_asked(pair):
     pair.seen.broken.add(1)
     await pair.call(pair.a, "send_by", pair.to, "receive_in_halves", 1)
     assert await pair.items(pair.b) == ["half"]
@@ -218,14 +214,6 @@ def test_a_class_has_one_hook_that_takes_the_refusal():
         quorate.on_refused(lambda self: None)
 
 
-@pytest.mark.parametrize("style", [Untyped])
-@with_pair(ignore=quorate.on_refused(lambda self, refused: self.state.discard()))
-async def test_a_hook_that_discards_its_changes_still_ends_the_message(pair, style):
-    pair.seen.unwanted.add(1)
-    await pair.call(pair.a, "send", pair.to, 1, 2)
-    assert await pair.items(pair.b) == [2]
-
-
 async def send_from_run(self):
     own = quorate.Ref.of(self)
     try:
@@ -236,11 +224,10 @@ async def send_from_run(self):
 
 
 @pytest.mark.long
-@styles
 @with_pair(run=send_from_run)
-async def test_run_sends_as_it_changes_the_state(pair, style):
+async def test_run_sends_as_it_changes_the_state(pair):
     await pair.call(pair.a, "items")
-    assert await pair.items(pair.a) == ["inside" if style is Typed else "outside"]
+    assert await pair.items(pair.a) == ["inside"]
 
 
 @quorate.idempotent
@@ -254,10 +241,9 @@ async def commits_nothing(self, item):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("style", [Typed, Untyped])
 @pytest.mark.parametrize("method", ["receive_in_halves", "resumable", "commits_nothing"])
 @with_pair(resumable=resumable, commits_nothing=commits_nothing)
-async def test_an_own_message_repeats_saved_changes_only_if_it_is_idempotent(pair, style, method):
+async def test_an_own_message_repeats_saved_changes_only_if_it_is_idempotent(pair, method):
     pair.seen.broken.add(1)
     await pair.call(pair.a, "send_by", pair.back, method, 1)
     await pair.stage.until(lambda: pair.seen.tried)
@@ -279,8 +265,7 @@ def returns(self, to):
 
 
 @pytest.mark.long
-@styles
 @with_pair(awaits=awaits, returns=returns)
-async def test_the_result_of_after_save_may_be_awaited_or_returned(pair, style):
+async def test_the_result_of_after_save_may_be_awaited_or_returned(pair):
     assert [await pair.call(pair.a, method, pair.to) for method in ("awaits", "returns")] == [None, None]
     assert await pair.items(pair.b) == [1, 2, 3]

@@ -1,7 +1,7 @@
 """Last blocks, `Retry`, and the other endings of messages and reminders."""
 
 import asyncio
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -66,13 +66,10 @@ class Methods:
         await self.in_turn()
 
     def items(self) -> list[int]:
-        return self.state.items if isinstance(self.state, Book) else self.state.get("items", [])
+        return self.state.items
 
     def put(self) -> None:
-        if isinstance(self.state, Book):
-            self.state.items.append(1)
-        else:
-            self.state["items"] = [*self.items(), 1]
+        self.state.items.append(1)
 
     @quorate.raises(Declined)
     def fail_plainly(self) -> None:
@@ -146,13 +143,13 @@ def test_a_task_of_a_reentrant_method_completes_it(way):
 
 @ways
 @methods
-@pytest.mark.parametrize("base", [quorate.Durable, quorate.Singleton])
-def test_a_retry_is_quiet_and_counted_and_undone_without_a_model(way, method, base):
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Singleton])
+def test_a_retry_is_quiet_and_counted_and_undone(way, method, base):
     async def body(self):
         self.seen = [*getattr(self, "seen", []), quorate.delivery_attempt()]
-        if base is quorate.Durable:
-            assert "n" not in self.state
-            self.state["n"] = 1
+        if base is not quorate.Singleton and method == "in_turn":
+            assert not self.items()
+            self.put()
         if self.seen != [1, 2, 3]:
             raise quorate.Retry("busy")
 
@@ -233,7 +230,7 @@ def test_a_reentrant_reminder_holds_up_only_its_successor():
         assert ref.call(kind.items) == kind.runs == [1, 1]
 
 
-@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable, quorate.Singleton])
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Singleton])
 def test_a_reminder_that_is_cancelled_while_it_runs_is_not_repeated(base):
     async def body(self):
         await asyncio.sleep(20)
@@ -281,15 +278,14 @@ def paid(body, method, base=quorate.Durable[Book], *, advice=False):
 
 
 @methods
-@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
-def test_a_declared_error_after_a_commit_is_no_refusal(method, base):
+def test_a_declared_error_after_a_commit_is_no_refusal(method):
     async def body(self):
-        async with nullcontext() if base is quorate.Durable else quorate.transaction():
+        async with quorate.transaction():
             self.put()
         await quorate.commit()
         raise Declined
 
-    *outcome, problems = paid(body, method, base)
+    *outcome, problems = paid(body, method)
     assert outcome == [[1], 0, [1]] and "raise it before the first commit" in problems
 
 
@@ -314,18 +310,6 @@ def test_a_def_method_refuses_through_its_caller():
     assert paid(None, "fail_plainly")[:2] == ([], 1)
 
 
-@pytest.mark.parametrize("discards", [False, True])
-def test_a_refusal_that_keeps_changes_reaches_its_hook_with_a_warning(discards):
-    async def body(self):
-        self.put()
-        if discards:
-            self.state.discard()
-        raise Declined
-
-    items, refunds, _, log = paid(body, "in_turn", quorate.Durable, advice=True)
-    assert refunds == 1 and len(items) == log.count("state.discard()") == (not discards)
-
-
 @methods
 def test_a_committed_retirement_completes_its_message(method):
     async def body(self):
@@ -339,17 +323,16 @@ def test_a_committed_retirement_completes_its_message(method):
     assert (refunds, runs) == (0, [1]) and "drops a Declined" in log
 
 
-@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
 @pytest.mark.parametrize("queued", [False, True])
 @pytest.mark.parametrize("ending", [quorate.Retry, Declined])
-def test_a_call_to_its_own_object_is_a_commit_of_the_method(base, queued, ending):
+def test_a_call_to_its_own_object_is_a_commit_of_the_method(queued, ending):
     async def body(self):
         if not queued:
             await asyncio.sleep(1)
         await quorate.Ref.of(self).call(Methods.put)
         raise ending
 
-    *outcome, log = paid(body, "beside", base)
+    *outcome, log = paid(body, "beside")
     assert outcome == [[1], 0, [1]] and "PartlyDone" in log
 
 
@@ -371,7 +354,7 @@ def test_a_last_block_after_the_end_of_its_method_is_refused(way, after_s):
         assert ref.call(kind.items) == [1] and "its method has ended" in str(box.problems(advice=True))
 
 
-@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable, quorate.Singleton])
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Singleton])
 def test_each_time_of_a_reminder_has_one_key(base):
     keys, failing = [], True
 
@@ -403,21 +386,20 @@ async def fails_afterwards(self):
 
 async def saves_and_retries(self):
     self.put()
-    await self.state.save()
+    await quorate.commit()
     raise quorate.Retry
 
 
 @pytest.mark.parametrize(
-    ("body", "base", "words"),
+    ("body", "words"),
     [
-        (in_a_task, quorate.Durable[Book], "reentrant_reminders = True"),
-        (fails_afterwards, quorate.Durable[Book], "whose last block is saved"),
-        (saves_and_retries, quorate.Durable, "repeats changes that it has saved"),
-        (add, quorate.Durable, "after its last await"),
+        (in_a_task, "reentrant_reminders = True"),
+        (fails_afterwards, "whose last block is saved"),
+        (saves_and_retries, "repeats changes that it has saved"),
     ],
 )
-def test_the_log_explains_a_mistake_in_a_reminder(body, base, words, caplog):
-    with begun(class_with(body, base, reentrant=None), "remind", "beside", 1) as (box, _):
+def test_the_log_explains_a_mistake_in_a_reminder(body, words, caplog):
+    with begun(class_with(body, reentrant=None), "remind", "beside", 1) as (box, _):
         assert box.problems(advice=True) and words in caplog.text
 
 
@@ -443,39 +425,26 @@ def test_an_own_message_that_awaits_a_cancelled_future_has_failed(method):
 
 
 @methods
-@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
-def test_a_method_that_has_taken_its_commit_back_may_refuse(method, base):
+def test_a_method_that_has_taken_its_commit_back_may_refuse(method):
     async def body(self):
         for step in (
             self.put,
-            lambda: self.state.pop("items") if base is quorate.Durable else self.items().pop(),
+            lambda: self.items().pop(),
         ):
-            async with nullcontext() if base is quorate.Durable else quorate.transaction():
+            async with quorate.transaction():
                 step()
             await quorate.commit()
         raise Declined
 
-    assert paid(body, method, base)[:3] == ([], 1, [1])
+    assert paid(body, method)[:3] == ([], 1, [1])
 
 
-def test_a_save_by_another_caller_does_not_prevent_a_refusal():
-    async def body(self):
-        self.put()
-        quorate.Ref.of(self).cast(Methods.items)
-        await asyncio.sleep(1)
-        raise Declined
-
-    _, refunds, _, log = paid(body, "beside", quorate.Durable, advice=True)
-    assert refunds == 1 and "although it refuses" in log
-
-
-@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
 @pytest.mark.parametrize("way", ["send_itself", "remind"])
-def test_an_error_is_left_as_it_was_raised(base, way):
+def test_an_error_is_left_as_it_was_raised(way):
     async def body(self):
         raise error
 
     for error in OSError(), quorate.Retry():
-        with begun(class_with(body, base), way, "in_turn", 1) as (box, _):
+        with begun(class_with(body), way, "in_turn", 1) as (box, _):
             box.problems(advice=True)
         assert set(vars(error)) <= {"__notes__"}  # `Retry` points to the manual

@@ -8,13 +8,14 @@ import pytest
 from quorate import Durable
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.state.outbox.sender import PLACES
+from tests.models import Nothing
 
 
 @pytest.mark.long
 def test_stuck_receivers_get_their_attempts_gradually_and_block_no_other():
     count, began, ended = 4 * PLACES, [], []
 
-    class Fan(Durable):
+    class Fan(Durable[Nothing]):
         def send(self, stuck):
             for key in range(count):
                 self.node.entity(Fan, key).after_save(Fan.receive, key, key < stuck)

@@ -1,5 +1,7 @@
 """A state that is larger than one write can be deleted, and leaves its outbox."""
 
+from dataclasses import dataclass
+
 import pytest
 
 import quorate
@@ -7,10 +9,15 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.state.outbox import control
 
 
-class Log(quorate.Durable):
+@dataclass
+class Lines:
+    lines: quorate.Table[str, int]
+
+
+class Log(quorate.Durable[Lines]):
     def fill(self, step):
         for number in range(200):
-            self.state[f"{step}-{number:01000}"] = 1
+            self.state.lines[f"{step}-{number:01000}"] = 1
 
     def send(self, size_bytes):
         self.node.entity(Log, "other").after_save(Log.receive, bytes(size_bytes))
@@ -20,7 +27,7 @@ class Log(quorate.Durable):
         raise KeyError
 
     def size(self):
-        return sum(f"{step}-{0:01000}" in self.state for step in range(6))
+        return sum(f"{step}-{0:01000}" in self.state.lines for step in range(6))
 
     async def close(self):
         await self.retire()

@@ -3,6 +3,7 @@
 import asyncio
 
 import quorate
+from tests.models import Nothing
 
 
 class Worker(quorate.Singleton):
@@ -19,7 +20,7 @@ class Worker(quorate.Singleton):
         return self.ended
 
 
-class Boss(quorate.Durable):
+class Boss(quorate.Durable[Nothing]):
     def send(self):
         for method in Worker.begin, Worker.end:
             self.node.entity(Worker, 1).after_save(method)

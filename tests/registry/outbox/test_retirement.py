@@ -7,10 +7,10 @@ import pytest
 import quorate
 from tests.contract.stage import CLIENT, FIRST, KINDS, SECOND
 
-from .support import Typed, Untyped, refund, with_pair
+from .support import Typed, refund, with_pair
 
 pytestmark = pytest.mark.long
-kinds, styles = pytest.mark.parametrize("kind", KINDS), pytest.mark.parametrize("style", [Typed, Untyped])
+kinds = pytest.mark.parametrize("kind", KINDS)
 singletons = pytest.mark.parametrize("kind", ["singleton", "partitioned"])
 
 
@@ -23,9 +23,8 @@ async def delete(pair, one):
 
 
 @kinds
-@styles
 @with_pair()
-async def test_a_sender_that_has_retired_delivers_without_its_hooks_and_leaves_nothing(pair, kind, style):
+async def test_a_sender_that_has_retired_delivers_without_its_hooks_and_leaves_nothing(pair, kind):
     pair.seen.broken.add(1)
     await pair.call(pair.a, "send", pair.to, 1)
     await pair.call(pair.a, "send_and_retire", pair.to, 2)
@@ -57,9 +56,8 @@ async def test_a_deleted_sender_starts_anew_and_keeps_the_order(pair, pause_s):
 
 
 @kinds
-@styles
 @with_pair()
-async def test_a_message_that_retires_its_receiver_is_not_repeated(pair, kind, style):
+async def test_a_message_that_retires_its_receiver_is_not_repeated(pair, kind):
     stage = pair.stage
     await pair.sim.start(CLIENT, stage.singletons.move(stage.owned_as(pair.b), pair.sim.full(SECOND)))
     await stage.until(lambda: stage.owner(pair.b) == SECOND)
@@ -176,11 +174,9 @@ async def test_a_singleton_that_is_created_again_starts_empty_and_takes_the_outb
     assert await pair.items(pair.b, 15) == [1, 2] and await pair.exists(pair.a)
 
 
-@pytest.mark.parametrize(
-    ("style", "pause_s", "anew"), [(Typed, 0, False), (Typed, 9, True), (Untyped, 9, False)]
-)
+@pytest.mark.parametrize(("pause_s", "anew"), [(0, False), (9, True)])
 @with_pair(refund=refund, idle_after_s=0.5, take_over=quorate.Singleton.take_over)
-async def test_a_deleted_entity_keeps_its_own_messages_and_its_refusals(pair, style, pause_s, anew):
+async def test_a_deleted_entity_keeps_its_own_messages_and_its_refusals(pair, pause_s, anew):
     pair.seen.broken |= {"own", 1}
     await pair.call(pair.a, "send", pair.to, 1, 2)
     await pair.call(pair.a, "send", pair.back, "done", "own")

@@ -1,6 +1,7 @@
 """What removed singletons and lost nodes leave behind."""
 
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 
 import pytest
 
@@ -54,13 +55,18 @@ def test_a_removed_singleton_leaves_nothing_in_memory_and_its_references_stay_us
     simulate(main)
 
 
-class Crawler(quorate.Durable):
+@dataclass
+class CrawlerState:
+    pages: quorate.Table[str, int]
+
+
+class Crawler(quorate.Durable[CrawlerState]):
     partitioned = True
 
     def visit(self, pages):
         for page in pages:
-            self.state["pages"][f"{page:01000}"] = 1
-        return len(self.state["pages"])
+            self.state.pages[f"{page:01000}"] = 1
+        return len(self.state.pages)
 
 
 class Visitor(Crawler):

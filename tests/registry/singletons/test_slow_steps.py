@@ -1,6 +1,7 @@
 """What a node does while one step takes long: a write to its disk, a read of the state store, or a message during a drain."""
 
 import asyncio
+from dataclasses import dataclass
 
 import pytest
 
@@ -39,9 +40,14 @@ class SlowAudits(Database):
         return await super().fence(owner)
 
 
-class Note(Durable):
+@dataclass
+class NoteState:
+    text: str = ""
+
+
+class Note(Durable[NoteState]):
     def write(self):
-        self.state["text"] = "written"
+        self.state.text = "written"
 
 
 def test_the_searches_for_lost_writes_do_not_pile_up_on_a_slow_database():

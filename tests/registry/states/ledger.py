@@ -1,19 +1,26 @@
 """The class whose states are in `9c7a5bea/`. It imports only `quorate`, so that the release could run `fill`."""
 
+from dataclasses import dataclass
+
 import quorate
 
 
-class Ledger(quorate.Durable, name="ledger"):
+@dataclass
+class LedgerState:
+    accounts: quorate.Table[str, int]
+
+
+class Ledger(quorate.Durable[LedgerState], name="ledger"):
     def put(self, **rows):
         for account, amount in rows.items():
-            self.state["accounts"][account] = amount
+            self.state.accounts[account] = amount
 
     def move(self, source, target):
-        accounts = self.state["accounts"]
+        accounts = self.state.accounts
         accounts[source], accounts[target] = 0, accounts[target] + accounts[source]
 
     def read(self):
-        return dict(self.state["accounts"])
+        return dict(self.state.accounts)
 
 
 async def ledgers(node):

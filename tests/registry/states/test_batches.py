@@ -3,12 +3,13 @@
 import asyncio
 import zlib
 from collections.abc import Sequence
+from dataclasses import dataclass
 from types import NoneType
 from typing import Any
 
 import pytest
 
-from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, raises, reentrant
+from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, Table, raises
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
 from quorate.registry.state.stores.checked import Adapted, checked, save_all_of
@@ -17,14 +18,23 @@ from quorate.registry.state.stores.postgres import PostgresStates
 from .support import Database, cluster, kill_owner
 
 
-class Counter(Durable):
+@dataclass
+class Values:
+    large: Table[int, bytes]
+    n: int | bytes | None = None
+    lost: int | None = None
+    a: int | None = None
+    b: int | None = None
+
+
+class Counter(Durable[Values]):
     def put(self, **values: Any) -> None:
         for name, value in values.items():
-            self.state[name] = value
+            setattr(self.state, name, value)
 
     def put_much(self) -> None:
         for number in range(5):
-            self.state[f"large {number}"] = bytes(900_000)
+            self.state.large[number] = bytes(900_000)
 
     async def put_async(self, **values: Any) -> None:
         self.put(**values)
@@ -39,7 +49,7 @@ class Counter(Durable):
         raise KeyError
 
     def read(self) -> dict[str, Any]:
-        return dict(self.state)
+        return {name: value for name, value in vars(self.state).items() if value not in (None, {})}
 
 
 class Batching(Database):
@@ -150,19 +160,18 @@ def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state(between: i
     together = asyncio.Event()
 
     class Waiting(Counter, name="waiting"):
-        @reentrant
-        async def put_beside(self, **values: Any) -> None:
+        async def hold(self) -> None:
             await together.wait()
-            self.put(**values)
 
     async def main() -> None:
         async with cluster(Waiting, states=(database := Batching()), nodes=2) as sim:
             ref, sibling = (sim.node("n2").entity(Waiting, key).within(30) for key in neighbours())
-            calls = []
-            for one, values in [(ref, {"a": 1}), *[(sibling, {"c": 1})] * between, (ref, {"a": 2, "b": 2})]:
+            for one in (ref, sibling):
                 await one.call(Waiting.put, n=0)
-                calls.append(asyncio.ensure_future(one.call(Waiting.put_beside, **values)))
-                await sim.run_for(0.1)
+                one.cast(Waiting.hold)
+            puts = [(ref, {"a": 1}), *[(sibling, {"n": 1})] * between, (ref, {"a": 2, "b": 2})]
+            calls = [asyncio.ensure_future(one.call(Waiting.put, **values)) for one, values in puts]
+            await sim.run_for(0.1)
             database.loses_reply, before = True, len(database.written)
             together.set()
             await asyncio.gather(*calls)

@@ -3,12 +3,13 @@
 import itertools
 import json
 import random
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
-from quorate import DecodeError, Durable, Fence, Name, Node, StateWrite
+from quorate import DecodeError, Durable, Fence, Name, Node, Singleton, StateWrite, Table
 from quorate.consensus import KeyValue, Put
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS
@@ -21,15 +22,26 @@ from .test_stores import opened
 STORED = Path(__file__).with_name("buckets-2.json")
 
 
-class Rows(Durable):
+@dataclass
+class RowsState:
+    rows: Table[int, str]
+
+
+class Rows(Durable[RowsState]):
     def fill(self) -> None:
-        self.state["rows"] = dict.fromkeys(range(2000), "x" * 50)
+        self.state.rows = dict.fromkeys(range(2000), "x" * 50)
 
     def put(self, key: int, value: object) -> None:
-        self.state["rows"][key] = value
+        self.state.rows[key] = value
 
     def get(self, key: int) -> Any:
-        return self.state["rows"][key]
+        return self.state.rows[key]
+
+
+class Planner(Singleton[None]):
+    async def fill(self) -> None:
+        for number in range(100):
+            await self.set_reminder(self.ring, "x" * 1000, after_s=60, name=str(number))
 
     async def plan(self, text: str) -> None:
         await self.set_reminder(self.ring, text, after_s=60, name="ring")
@@ -65,10 +77,11 @@ def test_a_change_of_one_row_writes_that_row() -> None:
 
 def test_reminders_get_no_rows() -> None:
     async def main() -> None:
-        async with cluster(Rows) as sim:
-            ref = await filled(sim)
+        async with cluster(Planner) as sim:
+            ref = (await sim.node("n1").singleton(Name(Planner, "x"))).within(30)
+            await ref.call(Planner.fill)
             for text in ("x" * 2000, "short"):
-                await ref.call(Rows.plan, text)
+                await ref.call(Planner.plan, text)
             await sim.run_for(1)
             assert rows_on(sim.node("n1")) == []
 

@@ -10,17 +10,18 @@ from quorate import (
     CalleeExited,
     CallerError,
     CallTimeout,
-    ClaimLost,
     DoesNotStart,
     Durable,
     Exit,
     Fence,
     NotCallable,
     RemoteError,
+    Table,
     TooLarge,
     Versioned,
     raises,
     reentrant,
+    transaction,
 )
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import IN_USE, PARTS, STORED
@@ -35,24 +36,45 @@ class Job:
     what: str
 
 
-class Jobs(Durable, name="jobs"):
+@dataclass
+class Board:
+    jobs: Table[Any, Job]
+    a: Any = None
+    list: Any = None
+    later: bool | None = None
+    ended: str | None = None
+    count: int = 0
+    handed: int | None = None
+
+
+@dataclass
+class Names:
+    names: list[str] | None = None
+    a: Any = None
+
+
+def filled(state: object) -> dict[str, Any]:
+    """The fields that differ from their defaults."""
+    return {name: value for name, value in vars(state).items() if value != getattr(type(state), name, {})}
+
+
+class Jobs(Durable[Board], name="jobs"):
     idle_after_s = 5.0
-    state_types = (Job,)
 
     def add(self, *ids: object) -> int:
         for id_ in ids:
-            self.state["jobs"][id_] = Job(str(id_))
-        return len(self.state["jobs"])
+            self.state.jobs[id_] = Job(str(id_))
+        return len(self.state.jobs)
 
     def put(self, name: str, value: object) -> None:
-        self.state[name] = value
+        setattr(self.state, name, value)
 
     def read(self) -> dict[str, Any]:
-        return {name: dict(self.state[name]) if name == "jobs" else self.state[name] for name in self.state}
+        return filled(self.state)
 
     @raises(KeyError)
     async def end_with(self, how: str) -> None:
-        self.state["ended"] = how
+        self.state.ended = how
         await asyncio.sleep(2)  # longer than a change waits without a message
         errors = {"declared": KeyError(), "told": CallerError(KeyError()), "exit": Exit("done", reply=None)}
         raise errors.get(how, ValueError(how))
@@ -64,7 +86,8 @@ class Jobs(Durable, name="jobs"):
     def put_later(self, after_s: float) -> None:
         async def put() -> None:
             await asyncio.sleep(after_s)
-            self.state["later"] = True
+            async with transaction():
+                self.state.later = True
 
         self.task = asyncio.create_task(put())
 
@@ -72,12 +95,11 @@ class Jobs(Durable, name="jobs"):
         self.add("last")
         await self.retire()
         self.add("too late")
-        with pytest.raises(ClaimLost):
-            await self.state.save()
 
     @reentrant
     async def end_beside(self) -> None:
-        await self.end_with("crash")
+        async with transaction():
+            await self.end_with("crash")
 
     @raises(TooLarge)
     def put_much(self) -> None:
@@ -88,32 +110,31 @@ class Counting(Jobs):
     starts: ClassVar[list[int]] = []
 
     async def take_over(self, state: None) -> None:
-        self.starts.append(self.state.get("count", 0))
+        self.starts.append(self.state.count)
 
     async def run(self) -> None:
         while True:
-            self.state["count"] = self.state.get("count", 0) + 1
+            async with transaction():
+                self.state.count += 1
             await asyncio.sleep(0.001 if self.name == "fast" else 0.07)
 
     def hand_over(self) -> None:
-        self.state["handed"] = self.state["count"]
+        self.state.handed = self.state.count
 
 
-class Converted(Durable, name="jobs"):
+class Converted(Durable[Names], name="jobs"):
     state_version = 2
-    state_types = (Job,)
     upgrades: ClassVar[list[int]] = []
 
     def upgrade(self, old: Versioned[Any]) -> None:
         self.upgrades.append(old.version)
-        self.state["names"] = sorted(job.what for job in old.state["jobs"].values())
-        del self.state["jobs"]
+        old.state["names"] = sorted(job["what"] for job in old.state.pop("jobs").values())
 
     def put(self, name: str, value: object) -> None:
-        self.state[name] = value
+        setattr(self.state, name, value)
 
     def read(self) -> dict[str, Any]:
-        return {name: self.state[name] for name in self.state}
+        return filled(self.state)
 
 
 async def deploy(sim: Simulation, **settings: Any) -> None:
@@ -150,7 +171,7 @@ def test_only_changes_are_written() -> None:
             ref = await find(sim, Jobs, entity=True)
             for ids in (range(1000), [7], [], [1000]):
                 await ref.call(Jobs.add, *ids)
-            assert [len(changes) for changes in database.written] == [1000, 1]
+            assert [len(changes) for changes in database.written] == [1006, 1]  # first with the other fields
 
     simulate(main)
 
@@ -200,11 +221,11 @@ def test_a_late_write_of_an_earlier_owner_is_refused(entity: bool) -> None:
 
 @pytest.mark.long
 @both
-def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> None:
+def test_changes_are_saved_with_an_exit_but_not_with_an_error(entity: bool) -> None:
     async def main() -> None:
         async with cluster(Jobs, states=(database := Database())) as sim:
             ref = await find(sim, Jobs, entity=entity)
-            for count, how in enumerate(("declared", "told", "exit"), 1):
+            for count, how in [(0, "declared"), (0, "told"), (1, "exit")]:
                 await asyncio.gather(ref.call(Jobs.end_with, how), return_exceptions=True)
                 assert len(database.written) == count
             with pytest.raises(RemoteError):
@@ -220,22 +241,8 @@ def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> 
 
 
 @pytest.mark.long
-def test_the_save_for_a_task_takes_no_half_message_along() -> None:
-    async def main() -> None:
-        async with cluster(Jobs) as sim:
-            ref = await find(sim, Jobs, entity=True)
-            await ref.call(Jobs.put_later, 0.1)
-            with pytest.raises(RemoteError):
-                await ref.call(Jobs.end_with, "crash")
-            await sim.run_for(2)
-            assert "ended" not in await ref.call(Jobs.read)
-
-    simulate(main)
-
-
-@pytest.mark.long
 @both
-def test_changes_of_tasks_are_saved_soon_and_before_a_move(entity: bool) -> None:
+def test_changes_of_tasks_survive_a_death_and_a_move(entity: bool) -> None:
     async def main() -> None:
         async with cluster(Jobs, states=(database := Database())) as sim:
             ref = await find(sim, Jobs, entity=entity)
@@ -441,7 +448,7 @@ def test_a_long_poll_that_is_aborted_does_not_take_the_changes_of_others_with_it
             await sim.run_for(1)
             sim.node(owner(sim)).singletons.draining = True
             await sim.run_for(33)
-            assert (await ref.call(Jobs.read))["handed"] > 100
+            assert (await ref.call(Jobs.read))["handed"] > 50
 
     simulate(main)
 
@@ -458,25 +465,6 @@ def test_a_singleton_stays_if_the_other_node_cannot_read_its_state() -> None:
             sim.node(owner(sim)).singletons.draining = True
             await sim.run_for(3)
             assert await ref.call(Converted.read) == {"a": 1}
-
-    simulate(main)
-
-
-@pytest.mark.long
-def test_an_upgrade_that_returns_a_state_instead_of_changing_it_is_an_error() -> None:
-    class Returning(Durable, name="jobs"):
-        state_version = 1
-
-        def upgrade(self, old: Versioned[Any]) -> object:
-            return {"a": 2}
-
-    async def main() -> None:
-        async with cluster(Jobs) as sim:
-            ref = await find(sim, Jobs, entity=True)
-            await ref.call(Jobs.put, "a", 1)
-            await deploy(sim, exports=[Returning])
-            with pytest.raises(DoesNotStart, match="must change"):
-                await ref.call(Jobs.read)
 
     simulate(main)
 

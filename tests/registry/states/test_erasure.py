@@ -10,6 +10,7 @@ import pytest
 import quorate
 from quorate.registry.routing.once import DIGEST_BYTES, FORGOTTEN, ONCE, Variant
 from quorate.registry.state.stores.hints import EXPIRY, FRONT
+from tests.models import Nothing
 from tests.support import run
 
 from .support import Database, cluster, find
@@ -21,7 +22,7 @@ MAIL = "erased@example.com"
 
 
 def desk(idle_s):
-    class Desk(quorate.Durable, name="desk"):
+    class Desk(quorate.Durable[Nothing], name="desk"):
         once_for_s, idle_after_s, state_version = 60, idle_s, 1
         starts = calls = 0
 
@@ -128,7 +129,7 @@ class Person:
     refused: bool = False
 
 
-class Event(quorate.Durable):
+class Event(quorate.Durable[Nothing]):
     once_for_s = 1
 
     def greet(self, mail):

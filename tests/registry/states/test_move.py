@@ -7,7 +7,7 @@ from itertools import count, islice
 
 import pytest
 
-from quorate import Durable, Name, StateUnavailable
+from quorate import Durable, Name, StateUnavailable, Table
 from quorate.consensus import Delete, Put
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.state_tables import SimStates
@@ -43,13 +43,18 @@ class Counter(Durable[Count], name="counter"):
         await self.set_reminder(self.add, 100, after_s=seconds)
 
 
-class Rows(Durable, name="rows"):
+@dataclass
+class RowsState:
+    rows: Table[int, bytes]
+
+
+class Rows(Durable[RowsState], name="rows"):
     def put(self, first, rows, size_bytes):
         for number in range(first, first + rows):
-            self.state["rows"][number] = b"x" * size_bytes
+            self.state.rows[number] = b"x" * size_bytes
 
     def size_bytes(self):
-        return sum(map(len, self.state["rows"].values()))
+        return sum(map(len, self.state.rows.values()))
 
 
 class StateTables(Tables):

@@ -1,6 +1,7 @@
 """The readiness of a node whose database refuses it, or has not replied yet."""
 
 import asyncio
+from dataclasses import dataclass
 
 import pytest
 
@@ -11,9 +12,14 @@ from tests.quorate.node_in_thread import free_port
 from tests.support import run
 
 
-class Counter(quorate.Durable):
+@dataclass
+class CounterState:
+    count: int = 0
+
+
+class Counter(quorate.Durable[CounterState]):
     def add(self):
-        self.state["count"] = 1
+        self.state.count = 1
 
 
 def test_the_probe_fails_until_the_states_of_a_single_node_are_accepted(tmp_path):

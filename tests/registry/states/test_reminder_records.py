@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate import Durable, reentrant
+from quorate import Singleton, reentrant
 from quorate.core import TooLarge
 from quorate.hashing import hash64
 from quorate.jepsen_like import Simulation, simulate
@@ -23,11 +23,12 @@ def test_a_delivery_that_is_cut_short_is_repeated_only_if_it_has_cancelled_itsel
     who: str, runs: int, trouble: str
 ) -> None:
     begun: list[int] = []
+    billed: list[int] = []
 
     async def main() -> None:
         started, cancelled = asyncio.Event(), asyncio.Event()
 
-        class Plan(Durable):
+        class Plan(Singleton[None]):
             @reentrant
             async def begin(self) -> None:
                 await self.set_reminder(self.bill, every_s=2)
@@ -49,10 +50,7 @@ def test_a_delivery_that_is_cut_short_is_repeated_only_if_it_has_cancelled_itsel
                 await asyncio.sleep(1)
                 if trouble == "raise" and len(begun) == 1:
                     raise OSError("the bank is away")
-                self.state["billed"] = True
-
-            def billed(self) -> bool:
-                return "billed" in self.state
+                billed.append(1)
 
         async with Simulation(seed=1, nodes=1, exports=[Plan]) as sim:
             await sim.start("n1", sim.node("n1").entity(Plan, "ada").within(30).call(Plan.begin))
@@ -63,7 +61,7 @@ def test_a_delivery_that_is_cut_short_is_repeated_only_if_it_has_cancelled_itsel
                 await sim.up("n1")
             await sim.run_for(20)
             assert len(begun) == runs
-            assert await sim.node("n1").entity(Plan, "ada").call(Plan.billed) == (runs == 2)
+            assert bool(billed) == (runs == 2)
 
     simulate(main)
 
@@ -83,13 +81,12 @@ def test_deliveries_that_are_due_together_share_writes_that_fit(
         writes.append(len(changes))
         await save(self, changes)
 
-    class Alarm(Durable):
+    class Alarm(Singleton[None]):
         async def set(self, at: Any) -> None:
             await self.set_reminder(self.ring, at=at)
 
         def ring(self) -> None:
             rung.append(self.name)
-            self.state["rung"] = True
 
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, exports=[Alarm]) as sim:

@@ -2,11 +2,12 @@
 
 import itertools
 import json
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from quorate import Durable, Fence, StateWrite, TooLarge
+from quorate import Durable, Fence, StateWrite, Table, TooLarge
 from quorate.consensus import Put
 from quorate.jepsen_like import simulate
 from quorate.registry.records.keys import PARTS
@@ -19,14 +20,20 @@ from .test_stores import opened
 PRICES = {b"prices\0%d" % item: b"1" for item in range(200)}
 
 
-class Shop(Durable):
+@dataclass
+class ShopState:
+    prices: Table[int, int]
+    orders: int = 0
+
+
+class Shop(Durable[ShopState]):
     def order(self):
-        self.state["orders"] = self.state.get("orders", 0) + 1
-        return self.state["orders"], "x" * 100_000
+        self.state.orders += 1
+        return self.state.orders, "x" * 100_000
 
     def set_prices(self):
-        self.state["prices"] = dict.fromkeys(range(200), 1)
-        return len(self.state["prices"])
+        self.state.prices = dict.fromkeys(range(200), 1)
+        return len(self.state.prices)
 
 
 @pytest.mark.long

@@ -1,17 +1,24 @@
 """A state that outgrows the coordination store gets a warning."""
 
+from dataclasses import dataclass
+
 import pytest
 
-from quorate import Durable
+from quorate import Durable, Table
 from quorate.jepsen_like import simulate
 
 from .support import both, cluster, find
 
 
-class Chat(Durable):
+@dataclass
+class ChatState:
+    lines: Table[int, bytes]
+
+
+class Chat(Durable[ChatState]):
     def say(self, first, end):
         for number in range(first, end):
-            self.state["lines"][number] = bytes(5000)
+            self.state.lines[number] = bytes(5000)
 
 
 @pytest.mark.long

@@ -3,7 +3,6 @@
 import re
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from inspect import isawaitable
 from itertools import count
 
 import pytest
@@ -15,7 +14,7 @@ from quorate.registry.state.transactions.parts import FORMER
 from .support import Database, cluster, find
 from .test_durable import deploy, simulate
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("model", [True, False])]
+pytestmark = pytest.mark.long
 
 
 @dataclass
@@ -25,22 +24,21 @@ class Sums:
     paid: int = 0
 
 
-def release(model, version, upgrade=None, **attributes):
-    class Order(quorate.Durable[Sums] if model else quorate.Durable):
+def release(version, upgrade=None, **attributes):
+    class Order(quorate.Durable[Sums]):
         state_version = version
         idle_after_s = 1
         roll_back_before = "2023-11-14T22:23:00Z"  # nearly ten minutes after the start of a simulation
 
         def put(self, *, fails=False, **values):
-            (vars(self.state) if model else self.state).update(values)
+            vars(self.state).update(values)
             assert not fails
 
         def read(self):
-            return [(vars(self.state) if model else self.state).get(name, 0) for name in vars(Sums())]
+            return list(vars(self.state).values())
 
-        async def remind(self):
-            if isawaitable(saved := self.set_reminder(self.read, after_s=3600)):
-                await saved
+        def remind(self):
+            self.set_reminder(self.read, after_s=3600)
 
         def send(self):
             self.node.entity(type(self), "other").after_save(Order.read)
@@ -48,7 +46,7 @@ def release(model, version, upgrade=None, **attributes):
     return type("Order", (Order,), attributes | ({"upgrade": upgrade} if upgrade else {}), name="order")
 
 
-Order = release(False, 0)
+Order = release(0)
 
 
 def double(self, old):
@@ -56,27 +54,27 @@ def double(self, old):
 
 
 @asynccontextmanager
-async def order(model, database, price=2):
+async def order(database, price=2):
     """Yields the simulation, an entity of version 0, and a function that deploys a release and reads."""
-    async with cluster(old := release(model, 0), states=database) as sim:
+    async with cluster(old := release(0), states=database) as sim:
         ref = await find(sim, old, entity=True)
         await ref.call(old.put, price=price)
 
         async def read_by(*args, **attributes):
-            await deploy(sim, exports=[release(model, *args, **attributes)])
+            await deploy(sim, exports=[release(*args, **attributes)])
             return await ref.call(old.read)
 
         yield sim, ref, read_by
 
 
-def test_a_rollback_is_saved_and_logged_and_may_span_upgrades(model, caplog):
+def test_a_rollback_is_saved_and_logged_and_may_span_upgrades(caplog):
     numbers = count(1)
 
     def draw(self, old):
         old.state.update(price=3, drawn=next(numbers))
 
     async def main():
-        async with order(model, database := Database()) as (_, ref, read_by):
+        async with order(database := Database()) as (_, ref, read_by):
             [parts] = [parts for parts in database.parts.values() if b"price" in parts]
             before = dict(parts)
             assert await read_by(1, draw) == await read_by(1, draw) == [3, 1, 0]
@@ -94,14 +92,14 @@ def test_a_rollback_is_saved_and_logged_and_may_span_upgrades(model, caplog):
     assert "from version 2 to 0" in caplog.text
 
 
-def test_a_rollback_needs_a_request_which_spares_later_upgrades(model):
+def test_a_rollback_needs_a_request_which_spares_later_upgrades():
     numbers = count(1)
 
     def draw(self, old):
         old.state["drawn"] = next(numbers)
 
     async def main():
-        async with order(model, Database()) as (sim, _, read_by):
+        async with order(Database()) as (sim, _, read_by):
             assert await read_by(1, draw) == [2, 1, 0]
             with pytest.raises(quorate.DoesNotStart, match="has version 1") as refusal:
                 await read_by(0, roll_back_before=None)
@@ -122,18 +120,18 @@ def test_a_rollback_needs_a_request_which_spares_later_upgrades(model):
 
 
 @pytest.mark.parametrize("time", [True, 1, "", "today", "2027-01-02T08:00"])
-def test_a_request_needs_a_time_with_a_zone(model, time):
+def test_a_request_needs_a_time_with_a_zone(time):
     with pytest.raises(TypeError, match=r"Order\.roll_back_before must be"):
-        release(model, 0, roll_back_before=time)
+        release(0, roll_back_before=time)
 
 
-def test_nothing_is_rolled_back_beside_a_node_of_a_later_version(model):
+def test_nothing_is_rolled_back_beside_a_node_of_a_later_version():
     async def main():
-        async with order(model, Database()) as (sim, ref, read_by):
+        async with order(Database()) as (sim, ref, read_by):
             await read_by(1, double)
             for short, version in [("n2", 0), ("n3", 1)]:
                 await sim.stop(short)
-                sim.configure(short, exports=[release(model, version)])
+                sim.configure(short, exports=[release(version)])
                 sim.restart(short)
                 await sim.up(short)
             sim.node("n3").singletons.draining = True
@@ -148,9 +146,9 @@ def test_nothing_is_rolled_back_beside_a_node_of_a_later_version(model):
 
 
 @pytest.mark.parametrize("idle_s", [1, None])
-def test_the_replaced_values_expire(model, idle_s):
+def test_the_replaced_values_expire(idle_s):
     async def main():
-        async with order(model, database := Database(), "secret") as (sim, _, read_by):
+        async with order(database := Database(), "secret") as (sim, _, read_by):
             await read_by(1, lambda _, old: old.state.update(price=1), once_for_s=10, idle_after_s=idle_s)
             await sim.run_for(8)
             assert "secret" in repr(database.parts)
@@ -160,25 +158,23 @@ def test_the_replaced_values_expire(model, idle_s):
     simulate(main)
 
 
-def test_an_upgrade_is_final_if_the_coordination_store_may_lack_the_room(model):
+def test_an_upgrade_is_final_if_the_coordination_store_may_lack_the_room():
     names = (f"v{number}" for number in count())
     neighbour = next(one for one in names if len(by_bucket(b"", {one.encode(): b"", FORMER: b""})) == 1)
 
     async def main():
         async with order(False, None, "x" * 100_000) as (sim, ref, _):
             await ref.call(Order.put, **{neighbour: "x" * 1_000_000})
-            await deploy(
-                sim, exports=[release(model, 1, lambda _, old: old.state.update(price=1, drawn=0, paid=0))]
-            )
+            await deploy(sim, exports=[release(1, lambda _, old: old.state.update(price=1, drawn=0, paid=0))])
             assert await ref.call(Order.read) == [1, 0, 0]
 
     simulate(main)
 
 
 @pytest.mark.parametrize("how", ["remind", "send", "take_over"])
-def test_a_later_reminder_or_message_or_a_change_at_the_start_ends_the_way_back(model, how):
+def test_a_later_reminder_or_message_or_a_change_at_the_start_ends_the_way_back(how):
     async def main():
-        async with order(model, database := Database()) as (_, ref, read_by):
+        async with order(database := Database()) as (_, ref, read_by):
             if how == "take_over":
                 await read_by(1, double, take_over=lambda self, _: self.put(price=7))
             else:
@@ -190,9 +186,9 @@ def test_a_later_reminder_or_message_or_a_change_at_the_start_ends_the_way_back(
 
 
 @pytest.mark.parametrize("database", [True, False])
-def test_only_an_earlier_reminder_leaves_the_way_back(model, database):
+def test_only_an_earlier_reminder_leaves_the_way_back(database):
     async def main():
-        async with order(model, Database() if database else None) as (_, ref, read_by):
+        async with order(Database() if database else None) as (_, ref, read_by):
             await ref.call(Order.remind)
             await read_by(1, double)
             assert await read_by(0) == [2, 0, 0]
@@ -205,7 +201,7 @@ def test_only_an_earlier_reminder_leaves_the_way_back(model, database):
 
 
 @pytest.mark.parametrize("why", ["change", "change by 0.4.0", "cast", "after_save", "async"])
-def test_a_change_or_an_effect_makes_an_upgrade_final(model, why):
+def test_a_change_or_an_effect_makes_an_upgrade_final(why):
     def upgrade(self, state):
         state.state["price"] *= 100
         if why in ("cast", "after_save"):
@@ -214,7 +210,7 @@ def test_a_change_or_an_effect_makes_an_upgrade_final(model, why):
     async def awaiting(self, state):
         upgrade(self, state)
 
-    old, new = release(model, 0), release(model, 1, awaiting if why == "async" else upgrade)
+    old, new = release(0), release(1, awaiting if why == "async" else upgrade)
 
     async def main():
         async with cluster(old, states=(database := Database())) as sim:
@@ -232,8 +228,8 @@ def test_a_change_or_an_effect_makes_an_upgrade_final(model, why):
     simulate(main)
 
 
-def test_the_mark_of_an_import_leaves_the_way_back_open(model):
-    old, new = release(model, 0), release(model, 1, lambda _, old: old.state.update(price=200))
+def test_the_mark_of_an_import_leaves_the_way_back_open():
+    old, new = release(0), release(1, lambda _, old: old.state.update(price=200))
 
     async def main():
         async with cluster(old, states=(database := Database())) as sim:

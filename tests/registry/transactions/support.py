@@ -63,11 +63,6 @@ class Typed(Scripted, quorate.Durable[Purse]):
         return {name: value for name, value in vars(self.state).items() if value}
 
 
-class Untyped(Scripted, quorate.Durable):
-    def read(self):
-        return dict(self.state)
-
-
 class Ear(quorate.GenServer):
     def __init__(self):
         self.got = []

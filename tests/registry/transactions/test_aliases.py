@@ -11,7 +11,7 @@ import quorate
 from quorate.registry.state.models.stored_table import StoredTable
 from tests.registry.models.support import Stored, holding
 
-from .support import Purse, Refusal, Typed, Untyped, numbered, on_bench
+from .support import Purse, Refusal, Typed, numbered, on_bench
 from .test_growth import counted
 from .test_typed import CHANGED, change
 
@@ -446,18 +446,3 @@ async def test_an_attribute_that_was_read_after_an_assignment_stays_the_state(be
     assert await bench.do(lambda self: self.template.cents) == 0
     assert await bench.stored() == CHANGED | {"cents": 2}
     assert "keeps in self.template" in caplog.text and "keeps in self.kept" not in caplog.text
-
-
-@pytest.mark.parametrize("in_task", [False, True])
-@on_bench(Untyped)
-async def test_a_swap_without_a_model_warns_also_after_a_save(bench, in_task, caplog):
-    async def drain(self):
-        batch, self.state["rows"] = self.state["rows"], {}
-        await self.state.save()
-        return len(batch)
-
-    await bench.do(lambda self: self.state["rows"].update(a=1))
-    await bench.do(
-        (lambda self: setattr(self, "task", asyncio.create_task(drain(self)))) if in_task else drain
-    )
-    assert await bench.stored() == {} and "copy them first" in caplog.text

@@ -6,7 +6,7 @@ import pytest
 
 import quorate
 
-from .support import Scripted, Untyped, on_bench
+from .support import Scripted, on_bench
 
 
 @dataclass
@@ -35,20 +35,12 @@ class Converts(Scripted, quorate.Durable[Stock]):
         return self.state.sold, self.state.left
 
 
-class ConvertsWithoutModel(Untyped):
-    def take_over(self, state):
-        self.state.update(state or {})
-
-    def sell(self):
-        self.state["sold"] = 1
-
-
-class Assigns(ConvertsWithoutModel):
+class Assigns(Converts):
     def take_over(self, state):
         self.left = 10 if state is None else state["left"]
 
 
-class Updates(ConvertsWithoutModel):
+class Updates(Converts):
     def __init__(self):
         self.counts = {}
 
@@ -66,7 +58,6 @@ async def inherit(bench, checkpoint):
     ("kind", "checkpoint"),
     [
         *[(Converts, one) for one in (0, 10, {}, {"left": 10, "tags": []}, Stock())],
-        *[(ConvertsWithoutModel, one) for one in (0, {})],
     ],
 )
 @on_bench()
@@ -102,10 +93,7 @@ class Remembers:
 class RemembersWithModel(Remembers, Converts): ...
 
 
-class RemembersWithoutModel(Remembers, ConvertsWithoutModel): ...
-
-
-@pytest.mark.parametrize("kind", [RemembersWithModel, RemembersWithoutModel])
+@pytest.mark.parametrize("kind", [RemembersWithModel])
 @on_bench()
 async def test_it_is_not_copied_if_take_over_does_not_use_the_state(bench, kind):
     await inherit(bench, 0)

@@ -10,9 +10,7 @@ from quorate.registry.state.stores.hints import EXPIRING
 from tests.quorate.integrations.test_otel import Spans
 from tests.registry.states.support import Database, cluster, find, owner
 
-from .support import Ear, Purse, Refusal, Typed, Untyped, numbered, on_bench
-
-both = pytest.mark.parametrize("kind", [Typed, Untyped])
+from .support import Ear, Purse, Refusal, Typed, numbered, on_bench
 
 
 def cents(self):
@@ -20,10 +18,7 @@ def cents(self):
 
 
 def put(self, name, value):
-    if isinstance(self, Typed):
-        setattr(self.state, name, value)
-    else:
-        self.state[name] = value
+    setattr(self.state, name, value)
 
 
 def add(self):
@@ -104,9 +99,8 @@ async def test_deliveries_of_outboxes_share_a_commit(bench):
     assert sum(b"cents" in changes for changes in bench.database.written) <= 2
 
 
-@both
-@on_bench()
-async def test_all_replies_wait_for_the_commit_and_keep_their_order(bench, kind):
+@on_bench(Typed)
+async def test_all_replies_wait_for_the_commit_and_keep_their_order(bench):
     bench.database.down, order = True, []
     calls = await queued(bench, add, cents, lambda self: self.caller().reply("early"), refuse, add, cents)
     for call in calls:
@@ -118,13 +112,12 @@ async def test_all_replies_wait_for_the_commit_and_keep_their_order(bench, kind)
     assert order == calls
 
 
-@both
 @pytest.mark.parametrize("stored", [True, False])
 @pytest.mark.parametrize(
     "way", ["cast", "send", "publish", "task", "coroutine", "keyed coroutine", "async def", "continue"]
 )
-@on_bench()
-async def test_nothing_acts_outside_on_an_unsaved_change(bench, kind, way, stored):
+@on_bench(Typed)
+async def test_nothing_acts_outside_on_an_unsaved_change(bench, way, stored):
     ear, shipped = await bench.node.start(Ear), []
     bench.node.groups.join("ears", ear)
 
@@ -148,8 +141,7 @@ async def test_nothing_acts_outside_on_an_unsaved_change(bench, kind, way, store
     await outcomes(calls)
     saved = await bench.stored()
     assert bool(saved) == (stored or way == "keyed coroutine")
-    before_the_repeat = kind is Untyped and not stored  # it had not begun, so the next start handles it first
-    assert sum(shipped + await ear.call(Ear.heard)) == (0 if before_the_repeat else saved.get("cents", 0))
+    assert sum(shipped + await ear.call(Ear.heard)) == saved.get("cents", 0)
 
 
 @on_bench(Typed)
@@ -163,26 +155,23 @@ async def test_all_fail_with_their_commit_and_later_calls_go_on(bench):
     assert await later == 1
 
 
-@both
-@on_bench()
-async def test_calls_with_keys_are_repeated_if_their_commit_fails(bench, kind):
+@on_bench(Typed)
+async def test_calls_with_keys_are_repeated_if_their_commit_fails(bench):
     refuse_next_write(bench.database)
     assert sorted(await outcomes(await queued(bench, add, add, add, keyed=True))) == [1, 2, 3]
     assert await bench.stored() == {"cents": 3}
 
 
-@both
 @pytest.mark.parametrize("keyed", [False, True])
-@on_bench()
-async def test_a_crash_or_an_exit_fails_no_other_message(bench, kind, keyed):
-    calls = await queued(bench, add, add, lambda self: add(self) / 0, add, kind.stop, add, keyed=keyed)
+@on_bench(Typed)
+async def test_a_crash_or_an_exit_fails_no_other_message(bench, keyed):
+    calls = await queued(bench, add, add, lambda self: add(self) / 0, add, Typed.stop, add, keyed=keyed)
     assert await outcomes(calls) == [1, 2, quorate.RemoteError, 3, None, 4]
     assert await bench.stored() == {"cents": 4}
 
 
-@both
-@on_bench()
-async def test_a_message_that_is_too_large_fails_no_other(bench, kind):
+@on_bench(Typed)
+async def test_a_message_that_is_too_large_fails_no_other(bench):
     limit_writes(bench.database, 70_000)
     calls = await queued(bench, add, add, lambda self: put(self, "tags", ["x" * 80_000]), add)
     assert await outcomes(calls) == [1, 2, quorate.RemoteError, 3]
@@ -210,19 +199,6 @@ async def test_a_later_message_cannot_change_a_reply_or_a_cast_that_waits(bench)
 
     assert await outcomes(await queued(bench, add, note, note, note)) == [1, [2], [2, 3], [2, 3, 4]]
     assert await ear.call(Ear.heard) == [[2], [2, 3], [2, 3, 4]]
-
-
-@on_bench(Untyped)
-async def test_a_task_does_not_overtake_the_cast_of_a_message(bench):
-    ear, told = await bench.node.start(Ear), asyncio.Event()
-
-    async def follow():
-        await told.wait()
-        ear.cast(Ear.hear, "task")
-
-    await bench.do(lambda _: bool(asyncio.create_task(follow())))
-    await outcomes(await queued(bench, add, lambda _: (ear.cast(Ear.hear, "message"), told.set())))
-    assert await ear.call(Ear.heard) == ["message", "task"]
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 import quorate
 from tests.registry.models.support import Stored
 
-from .support import Bench, Purse, Typed, Untyped, numbered, on_bench
+from .support import Bench, Purse, Typed, numbered, on_bench
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,14 +389,6 @@ def test_a_sandbox_shows_that_a_helper_has_left_its_rows_behind():
     with quorate.Sandbox(Helped) as box:
         box.entity(Helped, "x").call(Helped.plain, numbered(flush))
         assert ["give it a copy" in text for text in box.problems()] == [True]
-
-
-def test_an_attribute_of_a_state_without_a_model_is_a_cache_with_a_notice():
-    with quorate.Sandbox(Untyped) as box:
-        entity = box.entity(Untyped, "x")
-        entity.call(Untyped.plain, numbered(lambda self: setattr(self.state, "count", 1)))
-        assert entity.call(Untyped.plain, numbered(lambda self: self.state.count)) == 1
-        assert ["Use self.state['count']" in text for text in box.problems()] == [True]
 
 
 def test_a_write_to_a_kept_table_in_the_replacing_message_is_reported():

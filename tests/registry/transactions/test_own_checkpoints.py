@@ -9,7 +9,7 @@ from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.state.stores.records import SETTING
 
-from .support import Typed, Untyped, on_bench
+from .support import Typed, on_bench
 from .test_convoy import add
 
 
@@ -24,7 +24,7 @@ class Keeps:
             await self.checkpoint(self.last)
 
 
-class Keeper(Keeps, Untyped): ...
+class Keeper(Keeps, Typed): ...
 
 
 async def after_a_restart(bench):
@@ -127,13 +127,7 @@ class CopiesAndCommits(Copies):
         await quorate.commit()
 
 
-class CopiesWithoutModel(Untyped):
-    def take_over(self, state):
-        if state is not None:
-            self.state["cents"] = state
-
-
-copiers = pytest.mark.parametrize("kind", [Copies, CopiesAndCommits, CopiesWithoutModel])
+copiers = pytest.mark.parametrize("kind", [Copies, CopiesAndCommits])
 
 
 @copiers

@@ -6,15 +6,13 @@ import pytest
 
 import quorate
 
-from .support import Typed, Untyped, numbered, on_bench
-from .test_convoy import add, both, cents, outcomes, queued, refuse_next_write
+from .support import Typed, numbered, on_bench
+from .test_convoy import add, cents, outcomes
 
 WAYS = ("awaited", "plain", "keyed", "keyed def", "coroutine", "stream", "timer", "reminder", "outbox")
 
 
 async def add_beside(self):
-    if isinstance(self, Untyped):
-        return add(self)
     async with quorate.transaction():
         return add(self)
 
@@ -33,14 +31,14 @@ def hold_writes_of_cents(database):
 
 
 @pytest.mark.parametrize(
-    ("kind", "way", "stored"),
-    [(kind, way, True) for kind in (Typed, Untyped) for way in WAYS]
-    + [(Typed, way, stored) for way in ("beside", "block") for stored in (True, False)]
-    + [(Typed, "awaited", False), (Untyped, "plain", False)],
+    ("way", "stored"),
+    [(way, True) for way in WAYS]
+    + [(way, stored) for way in ("beside", "block") for stored in (True, False)]
+    + [("awaited", False)],
 )
-@on_bench()
-async def test_a_method_waits_for_the_commit_of_a_reentrant_call(bench, kind, way, stored):
-    seen, calls = [], []
+@on_bench(Typed)
+async def test_a_method_waits_for_the_commit_of_a_reentrant_call(bench, way, stored):
+    kind, seen, calls = Typed, [], []
 
     def look(self):
         seen.append(cents(self))
@@ -86,17 +84,6 @@ async def test_a_method_waits_for_the_commit_of_a_reentrant_call(bench, kind, wa
     assert seen == [1] * stored
 
 
-@pytest.mark.parametrize("keyed", [False, True])
-@on_bench(Untyped)
-async def test_without_a_model_no_method_runs_ahead(bench, keyed):
-    bench.database.down, seen = True, []
-    calls = await queued(bench, add, lambda self: seen.append(cents(self)), keyed=keyed)
-    assert not seen
-    refuse_next_write(bench.database)
-    await outcomes(calls)
-    assert keyed or seen == [0]
-
-
 @on_bench(Typed)
 async def test_later_messages_neither_overtake_nor_starve_a_reentrant_call_that_waits(bench):
     verdict = hold_writes_of_cents(bench.database)
@@ -114,9 +101,8 @@ async def test_later_messages_neither_overtake_nor_starve_a_reentrant_call_that_
     assert await outcomes(calls) == [1, 1, 1, 2, 3]
 
 
-@both
-@on_bench()
-async def test_a_task_that_keeps_saving_starves_no_message(bench, kind):
+@on_bench(Typed)
+async def test_a_task_that_keeps_saving_starves_no_message(bench):
     done, real = asyncio.Event(), bench.database.save
 
     async def slowly(*args):
@@ -135,3 +121,28 @@ async def test_a_task_that_keeps_saving_starves_no_message(bench, kind):
         assert await bench.do(cents, how=how) < 20
     done.set()
     await saving
+
+
+@pytest.mark.parametrize("own", [True, False], ids=["own", "earlier"])
+@on_bench(Typed)
+async def test_a_reply_through_caller_waits_for_the_save(bench, own):
+    ended = []
+
+    def wait(self):
+        self.waiter = self.caller()
+        return self.waiter.later()
+
+    async def code(self):
+        self.state.cents = 1
+        (self.caller() if own else self.waiter).reply("early")
+        await asyncio.sleep(20)
+        ended.append(True)
+
+    bench.database.down = True
+    calls = [bench.do(one) for one in ([code] if own else [wait, code])]
+    await asyncio.sleep(1)
+    assert not calls[0].done()
+    bench.database.down = False
+    assert await calls[0] == "early" and bool(ended) == (not own)
+    await calls[-1]
+    assert await bench.stored() == {"cents": 1}

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import pytest
 
@@ -529,14 +529,11 @@ class Named(Base[Purse]): ...
 class Derived(Named): ...
 
 
-class Anything(Base[Any]): ...
-
-
 class Shelf(Scripted, quorate.Durable, Generic[T]):
     read = Base.read
 
 
-class OfNumbers(Shelf[int]): ...
+class OfNumbers(Shelf[int], quorate.Durable[Purse]): ...
 
 
 @dataclass
@@ -550,7 +547,7 @@ class Boxed(Base[Box[T]]): ...
 class BoxedNumber(Boxed[int]): ...
 
 
-STATES = {Derived: "Purse", Anything: "StoredState", OfNumbers: "StoredState", BoxedNumber: "Box"}
+STATES = {Derived: "Purse", OfNumbers: "Purse", BoxedNumber: "Box"}
 
 
 @pytest.mark.parametrize("kind", STATES)

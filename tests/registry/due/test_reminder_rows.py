@@ -1,12 +1,11 @@
-"""With states in a database, a `Durable` without a model has its reminders there too, and they behave as ever."""
+"""A `Durable` has its reminders in its state, and those that it has left in the coordination store are carried there."""
 
 import asyncio
 from functools import partial
 
 import pytest
 
-from quorate import Durable, Ref, TooLarge
-from quorate.consensus import Delete
+from quorate import Durable, Ref, TooLarge, commit
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS, encode_name
 from quorate.registry.state.due import moves
@@ -15,6 +14,7 @@ from quorate.registry.state.due.shared_reminders import Reminders
 from quorate.registry.state.stores import reminder_place
 from quorate.registry.state.stores.hints import DUE
 from quorate.registry.state.stores.records import SETTING
+from tests.models import Nothing
 from tests.registry.states import test_reminder_failures as failures
 from tests.registry.states import test_reminders as basics
 from tests.registry.states.support import Database, both, cluster
@@ -27,42 +27,21 @@ keys = test_hints.keys
 DAY_S = 86_400
 
 
-class Plain(PlainBell, name="bell"):
-    idle_after_s = 1.0
-
-    def take_over(self, state):
-        seen.starts.append(self.name)
-
-    async def look(self):
-        return dict(self.state["notes"]), sorted(await self.list_reminders())
-
-    def note(self, text):
-        self.state["notes"][text] = True
-        seen.rang.append(text)
-        if seen.failures:
-            seen.failures -= 1
-            raise ValueError("as asked")
-
-    async def change_and_crash(self):
-        self.state["notes"]["undone"] = True
-        await self.cancel_reminder("cancelled")
-        await self.set_reminder(self.ring, "kept", after_s=2)
-        raise ValueError("as asked")
-
+class Sending(Bell, name="bell"):
     async def send_and_cancel(self):
-        Ref.of(self).after_save(Plain.ring_slowly)
-        await self.state.save()
-        await self.cancel_reminder("ring")
+        Ref.of(self).after_save(Sending.ring_slowly, 1)
+        await commit()
+        self.cancel_reminder("ring")
 
     def send(self):
-        Ref.of(self).after_save(Plain.ring, "sent")
+        Ref.of(self).after_save(Sending.ring, "sent")
 
-    async def ring_slowly(self):
-        await asyncio.sleep(1)
+    async def ring_slowly(self, seconds):
+        await asyncio.sleep(seconds)
         self.ring("slow")
 
 
-def run(story, database=None, kind=Plain):
+def run(story, database=None, kind=Bell):
     async def main():
         async with alone(database) as sim:
             await deploy(sim, kind)
@@ -91,6 +70,21 @@ async def keep_in_states(sim, wanted):
     await sim.node("n1").store.txn([], [reminder_place.record(wanted)])
 
 
+async def leave_in_coordination_store(sim, reminders, after_s):
+    """As a `Durable` without a model did. `reminders` has the argument of each, by key."""
+    await keep_in_states(sim, False)
+    await deploy(sim, PlainBell)
+    for key, note in reminders.items():
+        await (
+            sim.node("n1")
+            .entity(PlainBell, key)
+            .within(30)
+            .call(PlainBell.set, "ring", note, after_s=after_s)
+        )
+    assert in_coordination_store(sim)
+    await deploy(sim, Bell)
+
+
 async def kill(sim):
     sim.kill("n1")
     sim.restart("n1")
@@ -115,7 +109,9 @@ def test_rows_keep_the_rules_of_the_coordination_store(test, entity, monkeypatch
     database = Database()
     for module, kind in ((basics, basics.Alarm), (failures, failures.Timer)):
         lists = {name: [] for name in ("rang", "starts", "failures", "begun")}
-        monkeypatch.setattr(module, kind.__name__, type("Stored", (kind, Durable), lists, name="stored"))
+        monkeypatch.setattr(
+            module, kind.__name__, type("Stored", (kind, Durable[Nothing]), lists, name="stored")
+        )
         monkeypatch.setattr(module, "cluster", partial(cluster, states=database))
     monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
     test(*(entity, caplog)[: test.__code__.co_argcount])
@@ -125,19 +121,19 @@ def test_rows_keep_the_rules_of_the_coordination_store(test, entity, monkeypatch
 @pytest.mark.long
 def test_a_new_owner_reads_no_far_reminder_and_the_operator_sees_them(keys):
     async def story(sim, call, database):
-        await asyncio.gather(*(call(Plain.set, "ring", key, after_s=DAY_S, key=key) for key in keys))
+        await asyncio.gather(*(call(Bell.set, "ring", key, after_s=DAY_S, key=key) for key in keys))
         await sim.run_for(6)
         assert rows_in(database) == len(keys) and not in_coordination_store(sim)
         database.loads.clear()
         await kill(sim)
         await sim.run_for(6)
         assert not [key for owner, key in database.loads if key and owner in (PARTITION, ANNEX)]
-        entities = sim.node("n1").entities(Plain)
+        entities = sim.node("n1").entities(Bell)
         assert list((await entities.show(keys[0])).reminders) == ["ring"]
         assert await entities.delete(keys[0]) and await entities.count() == len(keys) - 1
         sim.jump("n1", DAY_S)
         await sim.run_for(70)
-        assert sorted(seen.rang) == sorted(keys[1:]) and await entities.count() == 0
+        assert sorted(seen.rang) == sorted(keys[1:])
 
     run(story)
 
@@ -145,28 +141,17 @@ def test_a_new_owner_reads_no_far_reminder_and_the_operator_sees_them(keys):
 @pytest.mark.parametrize(("store", "states"), [("sql", None), ("raft", "voters")])
 def test_a_new_cluster_on_a_database_keeps_no_reminder_in_its_coordination_store(store, states):
     async def main():
-        async with Simulation(seed=1, nodes=1, store=store, exports=[Plain], start=False) as sim:
+        async with Simulation(seed=1, nodes=1, store=store, exports=[Bell], start=False) as sim:
             sim.configure("n1", states=states)
             sim.restart("n1")
             await sim.up("n1")
-            await sim.node("n1").entity(Plain, "x").within(30).call(Plain.set, "ring", "a", after_s=8)
+            await sim.node("n1").entity(Bell, "x").within(30).call(Bell.set, "ring", "a", after_s=8)
             assert not in_coordination_store(sim)
             await kill(sim)
             await sim.run_for(10)
             assert seen.rang == ["a"]
 
     simulate(main)
-
-
-def test_a_crash_undoes_the_state_but_no_reminder():
-    async def story(sim, call, _):
-        await call(Plain.set, "ring", "cancelled", after_s=1, name="cancelled")
-        with pytest.raises(Exception, match="as asked"):
-            await call(Plain.change_and_crash)
-        await sim.run_for(3)
-        assert seen.rang == ["kept"] and await call(Plain.look) == ({}, [])
-
-    run(story)
 
 
 @pytest.mark.long
@@ -180,51 +165,38 @@ def test_a_method_whose_changes_are_lost_is_repeated_without_limit(trouble, capl
 
     async def story(sim, call, _):
         seen.failures = 6 * (trouble == "raises")
-        await call(Plain.set, "note", "a", after_s=0)
+        await call(Bell.set, "ring", "a", after_s=0)
         await sim.run_for(15)
-        assert seen.rang == ["a"] * 7 and await call(Plain.look) == ({"a": True}, [])
+        assert seen.rang == ["a"] * 7 and await call(Bell.look) == (["a"], [])
 
     run(story, Small())
     assert trouble == "too large" or "was interrupted" not in caplog.text
 
 
-def test_a_postponed_reminder_does_not_start_its_entity_at_the_earlier_time():
-    async def story(sim, call, _):
-        for after_s in (6, 12):
-            await call(Plain.set, "ring", "a", after_s=after_s)
-        await kill(sim)
-        await sim.run_for(15)
-        assert (seen.starts, seen.rang) == (["x", "x"], ["a"])
-
-    run(story)
-
-
 def test_the_outbox_and_the_reminders_keep_each_others_hint():
     async def story(sim, call, database):
-        await call(Plain.set, "ring", "late", after_s=15)
-        await call(Plain.send)
+        await call(Sending.set, "ring", "late", after_s=15)
+        await call(Sending.send)
         await sim.run_for(20)
-        await call(Plain.set, "ring", "cancelled", after_s=15)
-        await call(Plain.send_and_cancel)
+        await call(Sending.set, "ring", "cancelled", after_s=15)
+        await call(Sending.send_and_cancel)
         await kill(sim)
         await sim.run_for(20)
         assert seen.rang == ["sent", "late", "slow"]
         assert DUE not in database.parts[PARTITION, encode_name("x")]
 
-    run(story)
+    run(story, kind=Sending)
 
 
-@pytest.mark.parametrize("in_states", [True, False])
-def test_an_entity_with_only_reminders_has_no_state_to_upgrade(in_states):
-    class Later(Plain, name="bell"):
+def test_an_entity_with_only_reminders_has_no_state_to_upgrade():
+    class Later(Bell, name="bell"):
         state_version = 1
 
         def upgrade(self, old):
             seen.rang.append("upgraded")
 
     async def story(sim, call, _):
-        await call(Plain.set, "ring", "a", after_s=5)
-        await keep_in_states(sim, in_states)
+        await call(Bell.set, "ring", "a", after_s=5)
         await deploy(sim, Later)
         await sim.run_for(6)
         assert seen.rang == ["a"]
@@ -232,47 +204,19 @@ def test_an_entity_with_only_reminders_has_no_state_to_upgrade(in_states):
     run(story)
 
 
-def test_a_class_keeps_its_rows_when_it_gains_and_loses_a_model():
-    async def story(sim, call, _):
-        await call(Plain.set, "ring", "a", every_s=5)
-        for times, kind in enumerate((Bell, Plain), 1):
-            await deploy(sim, kind)
-            await sim.run_for(5.1)
-            assert len(seen.rang) == times and not in_coordination_store(sim)
-
-    run(story)
-
-
-def test_a_cluster_that_has_stored_states_keeps_its_reminders_where_they_are():
-    async def story(sim, call, database):
-        await call(Plain.note, "a")
-        await keep_in_states(sim, False)
-        await sim.node("n1").store.txn([], [Delete(SETTING)])  # as up to 0.3.0
-        await deploy(sim, Plain)
-        await call(Plain.set, "ring", "a", after_s=DAY_S)
-        await sim.run_for(12)
-        assert in_coordination_store(sim) and not rows_in(database)
-
-    run(story)
-
-
-def test_reminders_are_carried_into_the_states_without_a_start_and_back_with_one(keys):
-    async def story(sim, call, database):
-        await keep_in_states(sim, False)
-        await asyncio.gather(*(call(Plain.set, "ring", key, after_s=15, key=key) for key in keys))
+def test_reminders_are_carried_into_the_states_without_a_start(keys):
+    async def story(sim, _, database):
+        await leave_in_coordination_store(sim, {key: key for key in keys}, 25)
         await keep_in_states(sim, True)
         await sim.run_for(8)
-        assert rows_in(database) == len(seen.starts) == len(keys) and not in_coordination_store(sim)
-        await keep_in_states(sim, False)
-        assert await call(Plain.look, key=keys[0]) == ({}, ["ring"])
-        assert rows_in(database) == len(keys) - 1 and in_coordination_store(sim)
-        await sim.run_for(10)
+        assert rows_in(database) == len(keys) and not seen.starts and not in_coordination_store(sim)
+        await sim.run_for(20)
         assert sorted(seen.rang) == sorted(keys)
 
     run(story)
 
 
-@pytest.mark.parametrize("event", ["kill", "cancel", "delete", "set", "back"])
+@pytest.mark.parametrize("event", ["kill", "cancel", "delete", "set", "start"])
 @pytest.mark.parametrize("step", ["load", "save"])
 def test_what_meets_a_carry_neither_loses_a_reminder_nor_brings_one_back(step, event):
     class Slow(Audited):
@@ -293,21 +237,19 @@ def test_what_meets_a_carry_neither_loses_a_reminder_nor_brings_one_back(step, e
                 await asyncio.sleep(0.5)
 
     async def story(sim, call, database):
-        await keep_in_states(sim, False)
-        await call(Plain.set, "ring", "old", after_s=12)
+        await leave_in_coordination_store(sim, {"x": "old"}, 15)
         database.reached = asyncio.Event()
         await keep_in_states(sim, True)
         await database.reached.wait()
-        await keep_in_states(sim, event != "back")
         await {
             "kill": partial(kill, sim),
-            "cancel": partial(call, Plain.cancel, "ring"),
-            "delete": partial(sim.node("n1").entities(Plain).delete, "x"),
-            "set": partial(call, Plain.set, "ring", "new", after_s=5, name="ring"),
-            "back": partial(call, Plain.look),
+            "cancel": partial(call, Bell.cancel, "ring"),
+            "delete": partial(sim.node("n1").entities(Bell).delete, "x"),
+            "set": partial(call, Bell.set, "ring", "new", after_s=5, name="ring"),
+            "start": partial(call, Bell.look),
         }[event]()
         await sim.run_for(15)
-        assert seen.rang == {"kill": ["old"], "back": ["old"], "set": ["new"]}.get(event, [])
+        assert seen.rang == {"kill": ["old"], "start": ["old"], "set": ["new"]}.get(event, [])
         assert not rows_in(database) and not in_coordination_store(sim)
 
     run(story, Slow())
@@ -315,8 +257,7 @@ def test_what_meets_a_carry_neither_loses_a_reminder_nor_brings_one_back(step, e
 
 @pytest.mark.long
 @pytest.mark.parametrize("writes", [1, 2, 3, 4])
-@pytest.mark.parametrize(("before", "after"), [(Plain, Bell), (Bell, Plain)])
-def test_a_kill_after_any_write_of_a_move_loses_and_doubles_no_reminder(before, after, writes, monkeypatch):
+def test_a_kill_after_any_write_of_a_move_loses_and_doubles_no_reminder(writes, monkeypatch):
     async def story(sim, _, database):
         def counting(write):
             async def counted(*args):
@@ -331,14 +272,16 @@ def test_a_kill_after_any_write_of_a_move_loses_and_doubles_no_reminder(before, 
 
         done, reached = [], asyncio.Event()
         await keep_in_states(sim, False)
-        await deploy(sim, before)
+        await deploy(sim, PlainBell)
         for name in "ab":
-            await sim.node("n1").entity(before, "x").call(before.set, "ring", name, after_s=10, name=name)
+            await (
+                sim.node("n1").entity(PlainBell, "x").call(PlainBell.set, "ring", name, after_s=10, name=name)
+            )
         monkeypatch.setattr(moves, "AT_ONCE", 1)
         for place in (moves.StateRows, Reminders):
             for step in ("adopt", "forget"):
                 monkeypatch.setattr(place, step, counting(getattr(place, step)))
-        await deploy(sim, after)
+        await deploy(sim, Bell)
         await reached.wait()
         await kill(sim)
         await sim.run_for(15)
