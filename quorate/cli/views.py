@@ -23,7 +23,7 @@ def views(
         bool, typer.Option("--drop", help="Print SQL that drops all these views instead.")
     ] = False,
 ) -> None:
-    """Print SQL that creates a read-only PostgreSQL view for each class with a model, and for each of its tables.
+    """Print SQL that creates a read-only PostgreSQL view for each Durable class, and for each of its tables.
 
     Run it with psql or in a migration, and again when a model has changed. The command itself connects to nothing.
     """

@@ -9,6 +9,7 @@ from quorate.core import ConfigError, Exports, Factory
 from quorate.core.values.exports import LIBRARY
 from quorate.core.values.message_types import RegisteredType
 from quorate.registry import Singleton
+from quorate.registry.description import description_of
 
 MODULES = ("jobs", "entities")
 
@@ -28,6 +29,7 @@ def exports_of_applications(paths: object) -> list[object]:
         for name in MODULES:
             if module_has_submodule(application.module, name):
                 found += _exports_of(import_module(f"{application.name}.{name}"))
+    found = [one for one in found if not _is_abstract(one)]
     # What names a class comes before the class, which would otherwise get its default name.
     return sorted(found, key=lambda one: not isinstance(one, Exports | Factory | RegisteredType))
 
@@ -40,6 +42,14 @@ def _exports_of(module: ModuleType) -> list[object]:
     }
     listed = things.get("exports")
     return [*(listed if isinstance(listed, list | tuple) else ()), *filter(_is_export, things.values())]
+
+
+def _is_abstract(thing: Any) -> bool:
+    """Whether it is a `Durable` that leaves its model to subclasses."""
+    if not (issubclass(type(thing), type) and issubclass(thing, Singleton)):
+        return False
+    description = description_of(thing)
+    return description.durable and description.schema is None and bool(thing.__subclasses__())
 
 
 def _is_export(thing: Any) -> bool:

@@ -1,4 +1,4 @@
-"""What `set_reminder` and `cancel_reminder` return. With a model, `await` is optional; without one, it must not be forgotten."""
+"""What `set_reminder` and `cancel_reminder` return. In a `Durable`, `await` is optional; elsewhere, it must not be forgotten."""
 
 import inspect
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""`self.state` of a `Durable` with a model: which instance the running code gets, and whether it may change it.
+"""`self.state` of a `Durable`: which instance the running code gets, and whether it may change it.
 
 The transaction that has the turn gets the object's own instance. Each other task gets one for itself, which shows what is
 committed. Python cannot forbid a change of that one, so it is compared later: when the task has suspended, at its next
@@ -45,7 +45,6 @@ from quorate.registry.state.transactions.transaction_machine import Savepoint, T
 from .awaitables import Done
 from .kept_references import KeptReferences, Reference
 from .kept_writes import KeptWrites
-from .stored_state import StoredState
 
 LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
 OUTSIDE = (
@@ -133,7 +132,7 @@ class _Reader:
 
 
 class ModelView:
-    """The `View` of a state with a model."""
+    """The `View` of a state."""
 
     __slots__ = (
         "_blocks",
@@ -490,9 +489,6 @@ class ModelView:
             if self._collected:
                 self._committed.thaw()
 
-    def writing(self) -> None:
-        """All changes were collected before."""
-
     def detached(self, value: Any) -> Any:
         if type(value) in ATOMS:
             return value
@@ -520,7 +516,7 @@ def declared_model(kind: type, root: type) -> Any:
                 if isinstance(model, TypeVar)
                 else model[tuple(given[one] for one in model.__parameters__)]
             )
-        if model not in (None, Any, StoredState, *found):
+        if model not in (None, Any, *found):
             found.append(model)
     found = [model for model in found if not is_open(model)] or found
     if any(other not in getattr(found[0], "__mro__", ()) for other in found[1:]):

@@ -1,7 +1,7 @@
 """The arguments of a message to an object on the sender's own node. The object may move, so they should behave as from any node.
 
 So the object gets copies: its state would otherwise share objects with the sender. Arguments that cannot be sent get a warning,
-and only a class with a model gets copies of their containers.
+and only a `Durable` gets copies of their containers.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,7 +18,7 @@ SCALARS = frozenset({type(None), bool, int, float, str, bytes})  # need neither 
 
 
 class LocalArguments:
-    """Each node has one. `copier` loads the function that returns a deep copy of a value, for classes with a model."""
+    """Each node has one. `copier` loads the function that returns a deep copy of a value, for a `Durable`."""
 
     def __init__(self, kernel: Kernel, copier: Callable[[], Callable[[Any], Any]]) -> None:
         self._copier = copier

@@ -28,7 +28,7 @@ def _state_form(kind: type) -> str:
     """See `Member.state_forms`."""
     description, version = description_of(kind), getattr(kind, "state_version", 0)
     if description.durable:
-        return f"{'durable' if description.schema is None else 'model'} {version}"
+        return f"model {version}"
     return f"checkpoint {version}" if version else ""
 
 

@@ -6,22 +6,22 @@ from .plants import assert_found, edited
 from .search import explore
 from .transaction_world import SMALL
 
-TYPED, UNTYPED, WITH_A_READ, _ = SMALL
+WRITES, WITH_A_READ = SMALL
 EDITS = {
     "two transactions have the turn": (
-        TYPED,
+        WRITES,
         "Phase.WAITING if self.turns else Phase.OPEN",
         "Phase.OPEN",
         "uncommitted",
     ),
-    "the turn is not passed on": (TYPED, "if self.turns and not at:", "if False:", "waits for ever"),
+    "the turn is not passed on": (WRITES, "if self.turns and not at:", "if False:", "waits for ever"),
     "an undo that keeps the changes": (
-        TYPED,
+        WRITES,
         "for part, data in since.before.items():",
         "for part, data in ():",
         "uncommitted",
     ),
-    "an effect of a refused write": (TYPED, "write.effects = []", "pass", "before it is stored"),
+    "an effect of a refused write": (WRITES, "write.effects = []", "pass", "before it is stored"),
     "a read acts before the commit that it has seen": (
         WITH_A_READ,
         "[] if self.writes else effects",
@@ -34,7 +34,6 @@ EDITS = {
         "effects += effects",
         "overtakes",
     ),
-    "a reply saves another's half": (UNTYPED, "if each in work.users and other", "if other", "uncommitted"),
 }
 
 

@@ -5,8 +5,7 @@ message may begin while earlier writes are under way. A *read* changes nothing, 
 
 * An effect or a reply leaves only when the store has the whole message, and all that the message has seen.
 * Replies leave in the order of the commits, and no effect overtakes the reply of an earlier message.
-* With isolation, neither the store nor a reader ever sees half of a message, or anything of one that has failed.
-* Without, the store has half of a message only if another one has used it.
+* Neither the store nor a reader ever sees half of a message, or anything of one that has failed.
 * Unless the object has failed, each message ends, and the store has what is in memory.
 
 Assumptions: writes end in order, and after a refusal the store takes no later one. Retirement is left to the simulation.
@@ -18,11 +17,10 @@ from dataclasses import dataclass, field
 from quorate.registry.state.transactions.parts import EarlierParts, Parts
 from quorate.registry.state.transactions.transaction_machine import (
     Effects,
-    IsolatedMachine,
     Kind,
     Phase,
-    SharedMachine,
     Transaction,
+    TransactionMachine,
 )
 
 from .world import State, Step, World
@@ -39,14 +37,13 @@ class Message:
     transaction: Transaction
     written: dict[bytes, bytes] = field(default_factory=dict)  # or seen by a read
     committed: bool = False
-    used: bool = False  # by another message, before its commit
     effects: int = 0
     replied: bool = False
 
 
 class Object:
-    def __init__(self, isolated: bool) -> None:
-        self.machine = (IsolatedMachine if isolated else SharedMachine)(Parts())
+    def __init__(self) -> None:
+        self.machine = TransactionMachine(Parts())
         self.messages: dict[str, Message] = {}
         self.store: dict[bytes, bytes | None] = {}
         self.refused = False
@@ -72,12 +69,11 @@ class Messages(World):
     """`changes` has the two parts of each message, or `READ`."""
 
     changes: tuple[str, ...]
-    isolated: bool
     faults: int
     goals: tuple[str, ...] = field(default=(OVERLAP, UNDONE), repr=False)
 
     def parts(self) -> dict[str, object]:
-        return {"object": Object(self.isolated)}
+        return {"object": Object()}
 
     def steps(self, state: State, part: str) -> Iterator[Step]:
         here = state[part]
@@ -96,38 +92,29 @@ class Messages(World):
             yield Step("the store refuses the oldest write", self.end_write, True, fault=True)
 
     def begin(self, state: State, letter: str) -> None:
-        here, one = state["object"], Transaction(Kind.EXCLUSIVE if self.isolated else Kind.REENTRANT)
+        here, one = state["object"], Transaction(Kind.EXCLUSIVE)
         here.messages[letter] = Message(one)
-        if self.isolated:
-            here.machine.ask_turn(one)
+        here.machine.ask_turn(one)
 
     def change(self, state: State, letter: str, part: bytes) -> None:
         here = state["object"]
         message, before = here.messages[letter], here.machine.parts.get(part) or b""
-        for other in before.decode():
-            here.messages[other].used |= not here.messages[other].committed and not self.isolated
-        if self.isolated and not message.written:
+        if not message.written:
             here.machine.work_of(message.transaction).effects.append(letter)
         message.written[part] = before + letter.encode()
         here.machine.change(message.transaction, part, message.written[part])
-        if not self.isolated:  # the other one's commit cannot leave this value out
-            message.used |= any(not here.messages[other].committed for other in before.decode())
 
     def commit(self, state: State, letter: str) -> None:
         here = state["object"]
         machine, message = here.machine, here.messages[letter]
         one, message.committed = message.transaction, True
         here.unanswered.append(letter)
-        if reads := not message.written:
-            machine.read(one, None)
+        if not message.written:
             message.written = {part: machine.parts.get(part) or b"" for part in PARTS.values()}
-            for other in b"".join(message.written.values()).decode():
-                here.messages[other].used |= not here.messages[other].committed and not self.isolated
             if machine.writes:
                 state.reach(READ_AHEAD)
-        if reads or not self.isolated:
             machine.work_of(one).effects.append(letter)
-        write = machine.commit(one, machine.saved_with(one))
+        write = machine.commit(machine.saved_with(one))
         machine.end(one)
         if machine.writes:
             machine.writes[-1].waiters.append(letter)
@@ -138,7 +125,7 @@ class Messages(World):
     def fail(self, state: State, letter: str) -> None:
         here = state["object"]
         message = here.messages[letter]
-        here.machine.abort(message.transaction)
+        here.machine.undo(message.transaction)
         here.machine.end(message.transaction)
         message.replied = True
         if message.written and here.machine.writes:
@@ -158,14 +145,15 @@ class Messages(World):
 
     def check(self, state: State) -> None:
         here = state["object"]
-        places = {"the store": here.store}
-        if self.isolated:
-            places["a reader"] = EarlierParts(here.machine.parts, here.machine.uncommitted)
+        places = {
+            "the store": here.store,
+            "a reader": EarlierParts(here.machine.parts, here.machine.uncommitted),
+        }
         for who, place in places.items():
             for letter, message in here.messages.items():
                 found = sum(letter.encode() in (place.get(part) or b"") for part in PARTS.values())
                 whole = not found or (found == 2 and message.committed)
-                assert whole or message.used, f"{who} has uncommitted changes of {letter}"
+                assert whole, f"{who} has uncommitted changes of {letter}"
 
     def check_quiet(self, state: State) -> None:
         here = state["object"]
@@ -175,10 +163,9 @@ class Messages(World):
             assert all(here.machine.parts.get(part) == here.store.get(part) for part in PARTS.values())
 
 
-SMALL = [Messages(("xy", "uy"), isolated, faults=1) for isolated in (True, False)]
-SMALL += [Messages(("xy", READ), isolated, faults=1, goals=(READ_AHEAD,)) for isolated in (True, False)]
+SMALL = [Messages(("xy", "uy"), faults=1)]
+SMALL += [Messages(("xy", READ), faults=1, goals=(READ_AHEAD,))]
 LARGE = [
-    Messages(("xy", READ, "yu", READ, "ux"), True, faults=2, goals=(OVERLAP, UNDONE, READ_AHEAD)),
-    Messages(("xy", "yu", "ux", "xv", "vy"), True, faults=3),
-    Messages(("xy", "yu", "uv"), False, faults=2),
+    Messages(("xy", READ, "yu", READ, "ux"), faults=2, goals=(OVERLAP, UNDONE, READ_AHEAD)),
+    Messages(("xy", "yu", "ux", "xv", "vy"), faults=3),
 ]

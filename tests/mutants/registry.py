@@ -335,23 +335,9 @@ MUTANTS = (
     Mutant(
         "the changes of a crashed message saved",
         "state/transactions/messages.py",
-        "    journal.abort(one)\n",
-        "    journal.write(one)\n",
-        first="states/test_durable.py::test_changes_are_saved_with_any_reply_but_not_with_a_crash",
-    ),
-    Mutant(
-        "half a message saved by the timer",
-        "state/transactions/policies.py",
-        "if midway and self.host.alive():",
-        "if self.closed:",
-        first="states/test_durable.py::test_the_save_for_a_task_takes_no_half_message_along",
-    ),
-    Mutant(
-        "changes of tasks not saved before a move",
-        "state/transactions/journal.py",
-        "        self._write_all(self.machine.background)\n        self.closed = True",
-        "        self.closed = True",
-        first="states/test_durable.py::test_changes_of_tasks_are_saved_soon_and_before_a_move",
+        "    journal.undo(one)\n    if declared",
+        "    journal.collect(one)\n    journal.write(one)\n    if declared",
+        first="states/test_durable.py::test_changes_are_saved_with_an_exit_but_not_with_an_error",
     ),
     Mutant(
         "a reminder deleted although its method has raised",

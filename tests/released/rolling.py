@@ -54,12 +54,24 @@ class Few(Words, name="few"):
     partitioned = 64
 
 
-class Stored(quorate.Durable, name="stored"):
+@dataclass
+class Counts:
+    words: quorate.Table[str, int]
+
+
+# Release 0.7.0 runs these classes without a model, beside nodes that run them with one.
+HAS_MODELS = not hasattr(quorate, "StoredState")
+
+
+class Stored(quorate.Durable[Counts] if HAS_MODELS else quorate.Durable, name="stored"):
     def add(self, word):
-        self.state["words"][word] = self.state["words"].get(word, 0) + 1
+        self._words()[word] = self._words().get(word, 0) + 1
 
     def read(self):
-        return [word for word, times in self.state["words"].items() for _ in range(times)]
+        return [word for word, times in self._words().items() for _ in range(times)]
+
+    def _words(self):
+        return self.state.words if HAS_MODELS else self.state["words"]
 
 
 class Reminded(Stored, name="reminded"):
@@ -69,7 +81,7 @@ class Reminded(Stored, name="reminded"):
         await self.set_reminder(self.ring, word, after_s=1, name=word)
 
     def ring(self, word):
-        self.state["words"][word] = 1
+        self._words()[word] = 1
 
     async def read(self):
         return None if await self.list_reminders() else super().read()

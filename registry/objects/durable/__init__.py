@@ -23,7 +23,6 @@ from quorate.registry.objects.singleton import (
     save_checkpoint,
     state_to_save,
 )
-from quorate.registry.objects.stored_state import StoredState
 from quorate.registry.objects.temporaries import OF_A_TEMPORARY
 from quorate.registry.objects.typed_state import OVERTAKEN, declared_model, is_open
 from quorate.registry.objects.versions import rollback_time
@@ -35,14 +34,11 @@ from quorate.registry.state.transactions.messages import (
 )
 from quorate.registry.state.transactions.parts import LIFE
 
+from .declaration import schema_of
 from .entry import DurableCell, ways_in
 from .runtime import DurableRuntime
 
-if TYPE_CHECKING:
-    Model = TypeVar("Model", default=StoredState)
-else:
-    Model = TypeVar("Model")
-
+Model = TypeVar("Model", default=Any)
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -75,25 +71,6 @@ class Durable(Singleton[Any], Generic[Model]):
       not durable yet; its messages, publications and tasks wait for them. Use an `async def` method to act outside.
     * Arguments and replies are copies, also on one node.
     * `upgrade(self, old)` gets the stored fields as plain data in `old.state`, and changes or returns them.
-
-    Without a model:
-
-        class Scheduler(quorate.Durable):
-            def add(self, id: str, job: Job) -> int:
-                self.state["jobs"][id] = job
-                return len(self.state["jobs"])
-
-    * `state` has values and tables by name, and is loaded before `take_over`. A name without a value is an empty table.
-    * Export the dataclasses in it, or list them: `state_types = [Job]`.
-    * The changes of one message are saved together. If it crashes, they are not saved, and the object restarts. A declared error
-      keeps them, unless the method calls `state.discard()`. A `@reentrant` call that uses them during an `await` saves them early.
-    * Reading a value or a row returns a copy, so assign it again after changing it. A copy that a message changes and does not
-      assign is not saved, and a warning is logged. A copy that is kept for a later message is not watched.
-    * Changes of `run`, jobs and tasks are saved with the next reply, or after about a second. These, and `@reentrant` calls, have
-      to leave the state whole at each `await`. Call `await self.state.save()` before an effect elsewhere that needs the state durable.
-
-    With and without a model:
-
     * A caller never learns of a change that is not durable. While the store is away, the reply waits. That includes a reply
       through `caller()`, which commits the changes of its own call so far.
     * A method begins when earlier commits are durable, with the exceptions above. `run`, jobs, tasks and `@reentrant` calls run beside
@@ -104,6 +81,8 @@ class Durable(Singleton[Any], Generic[Model]):
       again from the store.
     * If the class was a `Singleton`, `take_over` gets its last checkpoint once. Copy it into `state` there.
     * If `retire` drops changes of other code, the other calls in progress raise `CalleeExited`. Those with a key are repeated.
+
+    A class without a model can only be a base of other classes. To export or to call it raises `ConfigError`.
 
     A class that changes from `Durable` back to `Singleton` does not get `state`, which stays in the store.
     """
@@ -165,9 +144,13 @@ class Durable(Singleton[Any], Generic[Model]):
             schema=schema,
         )
 
+    @classmethod
+    def _quorate_require_complete(cls) -> None:
+        schema_of(cls)
+
     @property
     def state(self) -> Model:
-        """The instance of the model. Without a model: values and tables by name, of which reading returns a copy."""
+        """The instance of the model."""
         runtime = self._quorate_runtime
         if runtime.conversion is not None:
             runtime.conversion.state_used()
@@ -175,16 +158,12 @@ class Durable(Singleton[Any], Generic[Model]):
             runtime.loaded()  # raises
         if runtime.mail is not None and runtime.mail.sender.has_deleted:
             runtime.require_state()
-        state: Any = runtime.stored if runtime.model is None else runtime.model.instance()
-        found: Model = state
-        return found
+        assert runtime.model is not None
+        state: Model = runtime.model.instance()
+        return state
 
     @state.setter
     def state(self, new: Model) -> None:
-        if self._quorate_model is None:
-            raise AttributeError(
-                f"{type(self).__qualname__}.state cannot be assigned without a model; use self.state[name] = value"
-            )
         runtime = self._quorate_runtime
         runtime.require_state()
         runtime.loaded().require_writer("self.state = ...")
@@ -209,7 +188,7 @@ class Durable(Singleton[Any], Generic[Model]):
     def retire(self) -> Coroutine[Any, Any, None]: ...
     @coroutine_function
     def retire(self: Any) -> Coroutine[Any, Any, None]:  # pyright: ignore[reportIncompatibleMethodOverride]  # `Done` is no native coroutine
-        """See `Singleton.retire`. In a transaction of a class with a model, `await` is optional.
+        """See `Singleton.retire`. In a transaction, `await` is optional.
 
         There, the deletion happens at the commit, so an error before that calls it off. Elsewhere, it waits for its turn, and also
         deletes what is saved meanwhile. So if the state decides, read it and retire inside one `quorate.transaction()`.
@@ -225,15 +204,14 @@ class Durable(Singleton[Any], Generic[Model]):
         journal.refuse_left_behind("retire")
 
         async def in_transaction() -> None:
-            view: Any = journal.view  # that of a model
+            view: Any = journal.view
             before = view.overtaken()
             async with transaction():
                 await Durable.retire(self)
                 if view.overtaken() > before:
                     journal.host.warn(OVERTAKEN, loss=True)
 
-        steps = retire_now(self) if journal.has_own_writes else in_transaction()
-        return runtime.to_await("retire", steps)
+        return runtime.to_await("retire", in_transaction())
 
     # What `core` asks of a server
 

@@ -282,7 +282,7 @@ def own_mark(journal: Journal, state: object) -> bytes:
 
 
 async def save_mark(journal: Journal, mark: bytes) -> None:
-    """An empty mark deletes it. Raises as `StoredState.save` does."""
+    """An empty mark deletes it. Raises as `Journal.written` does."""
     if mark != mark_of(journal) or journal.parts.get(COPIED):
         await journal.save_apart({MARK: mark or None, UNCOPIED: None, COPIED: None})
 

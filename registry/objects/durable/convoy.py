@@ -1,4 +1,4 @@
-"""Lets the queued messages of a `Durable` with a model share a commit.
+"""Lets the queued messages of a `Durable` share a commit.
 
 When a message has run and its reply waits for the save, the calls and casts behind it *run ahead*: each as its own transaction, in the
 same turn of the loop. So their saves reach the store together. Then each in turn becomes the message in progress, and ends as if it had
@@ -57,8 +57,6 @@ class ConvoyCell(InlineServerCell):
         """Returns the number of messages that have run."""
         server: Any = self.server
         journal: Journal = server._quorate_runtime.journal
-        if not journal.holds_outputs:
-            return 0
         assert self.control is not None and self.control.dependents is not None
         dependents, now, first = self.control.dependents, self.kernel.clock.monotonic, self._current
         until, started, ahead = now() + TURN_S, len(dependents), deque[Any]()
@@ -135,7 +133,7 @@ class ConvoyCell(InlineServerCell):
             if (one := journal.current()) is not None and one.phase is STALLED:
                 for steps in one.unbegun:
                     steps.close()
-                journal.abort(one)
+                journal.undo(one)
                 journal.end(one)
 
     def parked(self) -> list[Steps]:

@@ -103,7 +103,7 @@ def ways_in(raw: dict[str, Method], hook: Method | None) -> dict[str, Method]:
                 runs_ahead(methods[name + variant])
 
     async def reminder(server: Server, due: Due, kind: Kind = EXCLUSIVE) -> None:
-        """Without a model, the record is a write of its own, and the method is entered as for a call."""
+        """An object without reminders in its state may still get one that was due in the coordination store."""
         runtime, method = server._quorate_runtime, raw.get(due.reminder.method)
         if isinstance(runtime.reminders, StateReminders):
             await _in_task(server, method, kind, StateRun(server, runtime.cell.kernel, method, due))
@@ -123,7 +123,7 @@ async def _import(server: Server, *order: Any) -> object:
 
 
 def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: bool = False) -> Method:
-    """Make a method a transaction. If one of the library's `own` fails, the object crashes, also with a model."""
+    """Make a method a transaction. If one of the library's `own` fails, the object crashes."""
     told, kind = getattr(method, "_quorate_raises", ()), kind_of(method)
 
     async def enter(server: Server, /, *args: Any, **kwargs: Any) -> Any:
@@ -131,7 +131,7 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
         if way_of is not None:
             return await _in_task(server, method, kind, way_of(runtime, method, *args, **kwargs))
         journal = runtime.journal or runtime.loaded()
-        if journal.changes_in_place and not own:
+        if not own:
             args, kwargs = detached_arguments(journal, args, kwargs)
         work = partial(result_of, journal, method, server, args, kwargs)
         begun = journal.begin(kind, journal.served() if journal.signs else ())
@@ -145,8 +145,7 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
         ):
             return enter(server, *args, **kwargs)  # only a task can wait, and knows its callers
         if way_of is None:
-            if journal.changes_in_place:
-                args, kwargs = detached_arguments(journal, args, kwargs)
+            args, kwargs = detached_arguments(journal, args, kwargs)
             return handle_plainly(journal, method, server, args, kwargs, told)
         if (way := way_of(runtime, method, *args, **kwargs)).must_wait:
             return _in_task(server, method, kind, way)
@@ -190,8 +189,7 @@ async def _watched(way: Way, steps: Coroutine[Any, Any, Any]) -> Any:
 
 def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: Any, **kwargs: Any) -> Way:
     journal, kernel, (token, first), args = runtime.loaded(), runtime.cell.kernel, fields[:2], fields[2:]
-    if journal.changes_in_place:
-        args, kwargs = detached_arguments(journal, args, kwargs)
+    args, kwargs = detached_arguments(journal, args, kwargs)
     former = partial(former_digests, kernel.exports, method, name, args, kwargs)
     return KeyedCall(runtime.kept or runtime.keep_replies(), method, args, kwargs, token, first, former)
 

@@ -129,7 +129,7 @@ class KeyedCaller(From[Any]):
     def _answer(self, answer: Answer | None) -> None:
         if not self._call.completed:  # no undo takes back what a last block has saved
             self._call.answer = answer
-        if answer is not None and self._journal.undoes_each_error:
+        if answer is not None:
             self._journal.on_undo(partial(self._answer, None))
 
 

@@ -18,15 +18,12 @@ from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 from quorate.registry.objects.runtime import HostServices, LastSave, Runtime
-from quorate.registry.objects.stored_state import PlainView, StoredState
 from quorate.registry.objects.typed_state import ModelView
 from quorate.registry.objects.versions import Versioned, require_readable, unmarked
 from quorate.registry.records.troubles import failure_in
 from quorate.registry.routing.once import ONCE
 from quorate.registry.state.due import rows as reminder_rows
 from quorate.registry.state.due.agenda import Agenda
-from quorate.registry.state.due.own_writes import OwnWrites
-from quorate.registry.state.due.row_reminders import RowReminders
 from quorate.registry.state.due.state_reminders import StateReminders
 from quorate.registry.state.due.waker import WAKE
 from quorate.registry.state.outbox.delivery import Delivery
@@ -39,10 +36,10 @@ from quorate.registry.state.transactions.listener import ObjectListener
 from quorate.registry.state.transactions.messages import handle
 from quorate.registry.state.transactions.outputs import GATE
 from quorate.registry.state.transactions.parts import FORMER, NO_ROWS, VERSION
-from quorate.registry.state.transactions.policies import ModelJournal, PlainJournal
 from quorate.registry.state.transactions.way import running_way
 
 from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
+from .declaration import schema_of
 from .kept_replies import KeptReplies, KeyedCaller
 
 
@@ -52,7 +49,6 @@ class DurableRuntime(Runtime):
     __slots__ = (
         "_agenda",
         "_checkpoint_order",
-        "_has_rows",
         "_kind",
         "_name",
         "cell",
@@ -66,7 +62,6 @@ class DurableRuntime(Runtime):
         "model",
         "pid",
         "reminders",
-        "stored",
     )
 
     def __init__(self, server: Any, keeper: HostServices | None) -> None:
@@ -79,11 +74,9 @@ class DurableRuntime(Runtime):
         self.journal = self.mail = self.reminders = None
         self.dormant = self.found_state = False
         self.model: ModelView | None = None
-        self.stored: StoredState | None = None  # in place of a model
         self.kept: KeptReplies | None = None
         self.conversion: Conversion | None = None  # during `take_over`
         self._agenda: Agenda | None = None
-        self._has_rows = False  # for its reminders, without a model. Each start decides that
         self._checkpoint_order: Lock | None = None
 
     def loaded(self) -> Journal:
@@ -102,12 +95,8 @@ class DurableRuntime(Runtime):
             await self._load_mail(journal)
         if self.dormant:
             return
-        shared = self.host().reminders(self.fence)
-        self._has_rows = journal.has_own_writes and shared.stock.belong_in_states()
-        await shared.gather(journal, in_state=self._has_rows or not journal.has_own_writes)
+        await self.host().reminders(self.fence).gather(journal)
         reminders = journal.parts.own_tables.get(reminder_rows.TABLE, NO_ROWS)
-        if reminders and isinstance(rows := self.own_writes(), RowReminders):
-            await rows.start()
 
         async def begin() -> None:
             take_over, conversion = super(DurableRuntime, self)._take_over, None
@@ -116,8 +105,8 @@ class DurableRuntime(Runtime):
                     self.server, journal, has_own=self.hands_over or self.server.own_checkpoints
                 )
             await self._upgrade(journal, reminders)
-            if reminders and (own := self.state_reminders()) is not None:
-                await own.start()
+            if reminders:
+                await self.state_reminders().start()
             if conversion is None:
                 await take_over(state)
                 return
@@ -130,14 +119,8 @@ class DurableRuntime(Runtime):
         await handle(journal, begin, contained=False)
 
     async def _load(self) -> Journal:
-        keeper, kernel, schema = self.host(), self.cell.kernel, self.description.schema
-        if schema is None and self.server._quorate_model is not None:
-            kind = type(self.server).__qualname__
-            raise TypeError(
-                f"the model of {kind} is still {self.server._quorate_model}; name one, as in `class Mine({kind}[Model])`"
-            )
-        policy = PlainJournal if schema is None else ModelJournal
-        journal = policy(keeper.states(self.fence), keeper.key, kernel.codec, kernel.clock, self)
+        keeper, kernel, schema = self.host(), self.cell.kernel, schema_of(self._kind)
+        journal = Journal(keeper.states(self.fence), keeper.key, kernel.codec, kernel.clock, self)
         await journal.load()
         self.found_state = journal.parts.has_content()
         if self.listener is not None:
@@ -150,14 +133,10 @@ class DurableRuntime(Runtime):
 
             reminders = await self._with_shared(journal.parts.rows(reminder_rows.TABLE))
             await way_back.load(journal, self._kind, reminders, has_later_node=keeper.has_later_node())
-        if schema is None:
-            journal.view = view = PlainView(kernel.codec, journal.host)
-            self.stored = StoredState(journal, view)
-        else:
-            if self.model is None:
-                kernel.model_fields += len(schema.fields)
-            journal.view = self.model = ModelView(schema, journal)
-            OUTPUT_GATE.set(GATE)
+        if self.model is None:
+            kernel.model_fields += len(schema.fields)
+        journal.view = self.model = ModelView(schema, journal)
+        OUTPUT_GATE.set(GATE)
         self.journal = journal
         self._drop_parts()
         if former or journal.parts.has_replies():
@@ -207,12 +186,8 @@ class DurableRuntime(Runtime):
         if version is not None and version < self.server.state_version:
             reminders = await self._with_shared(reminders)
         upgrades = version is not None and version < self.server.state_version and upgrade is not None
-        if self.model is not None:
-            await self.model.start(journal, upgraded if upgrades and journal.parts.has_content() else None)
-        elif upgrades and await upgraded(self.server.state) is not self.server.state:
-            raise TypeError(
-                f"{type(self.server).__qualname__}.upgrade must change old.state, not return a new one"
-            )
+        assert self.model is not None
+        await self.model.start(journal, upgraded if upgrades and journal.parts.has_content() else None)
         if version is None and self.server.state_version:
             journal.machine.change_with_next(VERSION, b"%d" % self.server.state_version)
         elif self.server.state_version > (version or 0):
@@ -273,20 +248,10 @@ class DurableRuntime(Runtime):
             self._agenda = Agenda(self.loaded())
         return self._agenda
 
-    def state_reminders(self) -> StateReminders | None:
-        if self._kind._quorate_model is None:
-            return None
+    def state_reminders(self) -> StateReminders:
         deliveries = self.host("have reminders").reminders(self.fence).deliveries
-        if not isinstance(self.reminders, StateReminders):
+        if self.reminders is None:
             self.reminders = StateReminders(self.loaded(), self.agenda(), deliveries)
-        return self.reminders
-
-    def own_writes(self) -> OwnWrites:
-        shared = super().own_writes()
-        if not self._has_rows:
-            return shared
-        if not isinstance(self.reminders, RowReminders):
-            self.reminders = RowReminders(self.loaded(), shared.deliveries)
         return self.reminders
 
     def keep_replies(self) -> KeptReplies:
@@ -301,7 +266,7 @@ class DurableRuntime(Runtime):
 
     async def save(self) -> None:
         journal = self.loaded()
-        await journal.write_when_whole(journal.machine.background)
+        journal.write(journal.machine.background)
         await journal.written()
 
     def saved_at(self) -> float | None:
@@ -359,7 +324,7 @@ class DurableRuntime(Runtime):
         server._quorate_runtime = copy(self)
         if self.model is not None and self.description.schema is not None:
             self.cell.kernel.model_fields -= len(self.description.schema.fields)
-        self.journal = self.model = self.stored = None
+        self.journal = self.model = None
 
     def _drop_parts(self) -> None:
         if self.mail is not None:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from quorate.core import Codec, DecodeError, pack, slices
 from quorate.core.values.frozendicts import raw
-from quorate.registry.description import description_of
+from quorate.registry.objects.durable.declaration import schema_of
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.state.models.layout import (
     LAYOUT_MARKS,
@@ -31,7 +31,7 @@ from quorate.registry.state.transactions.parts import FORMER, IMPORTED, VERSION,
 from .catalog import AT_ONCE, Look
 from .effort import Pace, require_storable
 from .literals import key_in, text_of_key
-from .tags import CODEC, TOO_DEEP, field_names, is_object, tagged, untagged
+from .tags import CODEC, TOO_DEEP, is_object, tagged, untagged
 from .validation import conformed, require_upgrades
 
 FORMAT = 1
@@ -175,7 +175,7 @@ async def plan(
 async def _content(
     line: Any, kind: Any, present: dict[bytes, bytes], codec: Codec, elements_limit: int
 ) -> dict[bytes, bytes]:
-    schema, version = description_of(kind).schema, line["version"]
+    schema, version = schema_of(kind), line["version"]
     if not 0 <= version <= kind.state_version:
         raise ValueError(
             f'it has version {version}, but the class has state_version {kind.state_version}. Convert "state", and set "version"'
@@ -183,7 +183,7 @@ async def _content(
     require_format(known := await Parts.of(present))
     content, pace = dict[bytes, bytes](), Pace()
     is_older = version < kind.state_version and hasattr(kind, "upgrade")
-    tables = [name for table in schema.rows for name in schema.fields[table].names] if schema else []
+    tables = [name for table in schema.rows for name in schema.fields[table].names]
     for field, given in (line["state"] or {}).items():
         try:
             if not field or "\0" in field:
@@ -198,8 +198,6 @@ async def _content(
                     content |= await _rows(name, pairs, pace, is_dict=True)
                 case dict() if is_object(given) and (is_dict or (field in tables and not is_older)):
                     content |= await _rows(name, given.items(), pace, is_dict=is_dict)
-                case dict() if schema is None and known.rows(name):
-                    raise ValueError('it is a table. Write {"$table": {...}}')
                 case _:
                     content[name] = pack(await untagged(given, pace))
         except (ValueError, TypeError, OverflowError, DecodeError) as error:
@@ -210,14 +208,7 @@ async def _content(
     _set_version(content, version)
     accepted = content if await _digest(content) == line.get("digest") else present
     await require_storable(content, accepted, elements_limit)
-    if schema is None:
-        for part, data in content.items():
-            await pace.step(len(data))
-            if part[0] and accepted.get(part) != data:
-                kept = codec.encode(codec.decode(data)) + present.get(part, b"")
-                if new := [one for one in await field_names(data, pace) if pack(one) not in kept]:
-                    raise ValueError(f'a "$type" has no field {min(new)!r:.100}. Correct or remove it')
-    elif content and is_older:
+    if content and is_older:
         if content != accepted:
             await require_upgrades(kind, key_of(line), schema, codec, content, known)
     elif content:

@@ -144,7 +144,7 @@ class ReminderRun(Way):
             await self.due.place.handled(self.reminder, self.reminder.following)
 
     async def refused(self, error: Exception) -> None:
-        cure = "With a model, the reminders that it has set are undone too. To have it repeated, raise quorate.Retry"
+        cure = "In a `Durable`, the reminders that it has set are undone too. To have it repeated, raise quorate.Retry"
         cure = "Its last block has completed it" if self.completed else cure
         self.warn(f"has raised {type(error).__name__}, and is not repeated. {cure} [notice]")
         self.due.deliveries.report(self.reminder, error, declared=True)

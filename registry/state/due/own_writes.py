@@ -1,4 +1,4 @@
-"""The reminders of classes without a model. Each change is a write of its own, and no error of a message undoes it."""
+"""The reminders of plain singletons and entities. Each change is a write of its own, and no error of a message undoes it."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping

@@ -1,6 +1,6 @@
 """The reminders that the coordination store keeps. `delivery.py` delivers them.
 
-They are those of plain singletons and entities, and in some clusters those of a `Durable` without a model (`stores/reminder_place.py`).
+They are those of plain singletons and entities, and those that a `Durable` without a model has left, up to release 0.7.0 (`stores/reminder_place.py`).
 The owner of a singleton or a partition loads them all. The beginnings and ends of deliveries that wait together share one write.
 """
 
@@ -17,7 +17,6 @@ from .delivery import UNDER_WAY, Deliveries
 from .moves import SleepingStates, StateRows, move
 from .own_writes import OwnWrites
 from .reminder import AT_ONCE, Changed, Following, Reminder
-from .rows import TABLE, reminders_in
 from .stock import ReminderStock
 
 CARRIED = 16  # entities whose reminders are carried together
@@ -73,15 +72,11 @@ class Reminders(OwnWrites):
 
     # From and to the states
 
-    async def gather(self, journal: Journal, *, in_state: bool) -> None:
-        """Bring the reminders of a starting object into one place."""
-        rows = StateRows(journal.parts, journal.save_apart)
-        if not in_state:
-            if TABLE in journal.parts.own_tables:
-                await move(rows, self, await reminders_in(journal.parts, journal.key))
-        elif await self._stored(journal.key):
+    async def gather(self, journal: Journal) -> None:
+        """Move the reminders of a starting `Durable` into its state."""
+        if await self._stored(journal.key):
             await self._change(journal.key, dict).result()  # after the changes that have begun
-            await move(self, rows, await self._stored(journal.key))
+            await move(self, StateRows(journal.parts, journal.save_apart), await self._stored(journal.key))
 
     async def carry(self) -> bool:
         """Move the reminders of sleeping entities into their states. Returns whether none are left."""

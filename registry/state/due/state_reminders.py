@@ -1,4 +1,4 @@
-"""The reminders of an object whose class has a model. They are rows of its state, so they are committed and undone with it.
+"""The reminders of a `Durable`. They are rows of its state, so they are committed and undone with it.
 
 The rows are the authority. After each commit, the `Deliveries` of the owner get those that have changed. They have them only while the
 object runs; in between, its `Agenda` has it started in time.

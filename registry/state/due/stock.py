@@ -40,7 +40,7 @@ class ReminderStock:
         self._looks = False
 
     def belong_in_states(self) -> bool:
-        """Whether a `Durable` without a model keeps its reminders as rows."""
+        """Whether the nodes of all releases expect the reminders of a `Durable` in its state."""
         return self.stores.store.peek(IN_STATES).value is not None
 
     def load_later(self, holder: Holder) -> None:

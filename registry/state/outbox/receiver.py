@@ -35,11 +35,12 @@ ASKED_AT_ONCE = 32
 REFUSAL_S = 1.0  # after which the sender is asked whether it still needs a refusal
 MIDWAY = (
     "lets {} commit before its message is complete. After a crash or an error there, the message is PartlyDone, and later ones wait "
-    "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent [advice]"
+    "for an operator. Save all its changes together, in `async with quorate.transaction(last=True):`. "
+    "If the method can run again after that commit, mark it @quorate.idempotent [advice]"
 )
 KEEPS = (
     "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Refuse without "
-    "a change: in a class without a model, call self.state.discard() first [advice]"
+    "a change: raise the error, which undoes the message [advice]"
 )
 
 
@@ -92,8 +93,7 @@ class MarkedDelivery(Delivery):
     def commits_midway(self, saved: Transaction) -> None:
         """If that changes nothing, the message can still be repeated."""
         if (journal := self._journal).machine.unsaved[saved].before:
-            # Without a model, other code may save the method's changes.
-            self._commits |= saved is not self.message or running_way() is self or journal.has_blocks
+            self._commits = True
             self._add_up(saved)
             self._receiver.keep(journal.change_apart, self.attempt, (BEGUN, b""))
             if not (journal.retired or hasattr(self.method, "_quorate_idempotent")):
@@ -119,7 +119,7 @@ class MarkedDelivery(Delivery):
             self._warn(text)
 
     def _warn(self, text: str, *, loss: bool = False) -> None:
-        self._journal.host.warn(text.format(self.method.__name__, self._journal.one_commit), loss=loss)
+        self._journal.host.warn(text.format(self.method.__name__), loss=loss)
 
     def complete(self) -> None:
         self._completion, self.completed = self._answer(self._error), True
@@ -130,7 +130,7 @@ class MarkedDelivery(Delivery):
         if refusal is not None:  # the sender must not compensate for a message that has had an effect
             kind, retired = type(refusal).__name__, self.retires and journal.retired is not None
             leaves = self.begun or self._leaves_changes()
-            if self.completed or (retired and journal.undoes_each_error):
+            if self.completed or retired:
                 cause = "last block" if self.completed else "retirement"
                 journal.host.warn(
                     f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
@@ -139,7 +139,7 @@ class MarkedDelivery(Delivery):
                 answer = BEGUN, kind.encode()
             else:
                 answer = encode_failure(self.codec, refusal)
-                if retired or leaves:
+                if leaves:
                     self._warn(KEEPS, loss=True)
         return (
             self._completion if self.completed else self._receiver.keep(journal.change, self.attempt, answer)

@@ -1,9 +1,9 @@
-"""The cluster's record of where a `Durable` without a model keeps its reminders.
+"""The cluster's record of where a `Durable` without a model keeps its reminders, on nodes up to release 0.7.0.
 
     sb/reminders   empty. They are rows of the states. Without the record, they are in the coordination store
 
 A new cluster whose states are in a database writes the record, and so does a move of the states. Owners deliver the reminders of both
-places, and an object gathers its own in one when it starts. So the record may change at any time.
+places, and a `Durable` gathers its own when it starts. So the record may change at any time.
 """
 
 from quorate.consensus import Delete, Op, Put

@@ -24,7 +24,7 @@ AWAITED = "has a transaction that awaits a task whose quorate.transaction() wait
 
 @asynccontextmanager
 async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
-    """Change the state of a `Durable[Model]` in `run`, a job, a task or a `@reentrant` method.
+    """Change the state of a `Durable` in `run`, a job, a task or a `@reentrant` method.
 
         async with quorate.transaction():
             self.state.offset = offset
@@ -40,14 +40,9 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
     completed if it has its reply by then, from `self.caller().reply(...)`. A change after the block raises `RuntimeError`, and so does
     such a block inside another, or after the end of its method. If the block fails, it completes nothing, and another may follow.
 
-    Raises `RuntimeError` outside of a `Durable` with a model, `CallCycle` if its wait is a deadlock, and what `commit` raises.
+    Raises `RuntimeError` outside of a `Durable`, `CallCycle` if its wait is a deadlock, and what `commit` raises.
     """
     journal = _journal_for("transaction()")
-    if not journal.has_blocks:
-        raise RuntimeError(
-            f"quorate.transaction() needs a class with a model, as in Durable[Model], and {journal.host} has none. "
-            f"{journal.one_commit}. In run, a job or a task, make them with no await in between, and then await self.state.save()"
-        )
     outer, running = journal.current(), RUNNING.get()
     is_inner, end = outer is not None and outer.task is current_task() and outer is journal.writer(), None
     if last and (outer := _unended(journal, outer)).kind is EXCLUSIVE and (outer.blocks or not is_inner):
@@ -106,7 +101,7 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
             if isinstance(error, Exception):
                 await journal.prepare_undo(one, error)
         finally:
-            journal.abort(one)
+            journal.undo(one)
         raise
     else:
         journal.write(one)

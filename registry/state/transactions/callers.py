@@ -33,7 +33,7 @@ class SavedCaller(From[Any]):
     def reply(self, value: Any) -> None:
         if self.waiting and (journal := self._journal()) is not None:
             self._verify()
-            self._hold(journal, partial(super().reply, journal.held_copy(value)))
+            self._hold(journal, partial(super().reply, journal.view.detached(value)))
 
     def fail(self, error: Exception) -> None:
         CallerError(error)  # raises `TypeError` for any other value
@@ -52,7 +52,7 @@ class SavedCaller(From[Any]):
 
 
 def undo_for(journal: Journal, message: Transaction | None, error: Exception) -> None:
-    """With a model, a message that fails its own caller is undone, as if it had raised the error."""
+    """A message that fails its own caller is undone, as if it had raised the error."""
     journal.view.detached(error)
     if message is not None and message is journal.writer():
         journal.undo(message)

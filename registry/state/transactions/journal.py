@@ -3,15 +3,13 @@
 Methods that take no transaction act on that of the running code. Tasks that a message starts share its transaction while it lasts.
 """
 
-from abc import ABC, abstractmethod
-from asyncio import Event, Future, current_task, get_running_loop, sleep
+from asyncio import Future, current_task, get_running_loop, sleep
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
-from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any, ClassVar, Protocol
+from typing import Any, Protocol
 from weakref import ref
 
 from quorate.core import CalleeExited, CallError, CallRejected, Clock, Codec, Pid, Timer, slices
@@ -20,7 +18,6 @@ from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CURRENT_PID, current_call_chain
 from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
-from quorate.registry.state.stores.hints import DUE, IMMEDIATELY, Hint, earlier
 from quorate.registry.state.stores.owned import Loaded, Owned, Save
 
 from .listener import Ended, ObjectListener
@@ -122,8 +119,6 @@ class View(Protocol):
 
     def ended(self, one: Transaction) -> None: ...
 
-    def writing(self) -> None: ...
-
     def is_default(self, part: bytes, data: bytes | None) -> bool:
         """Whether it reads the same as a missing part."""
         ...
@@ -132,24 +127,13 @@ class View(Protocol):
         """A reply or an argument, without its connection to the state."""
 
 
-class Journal(ABC):
-    """Call `load`, and set `view`, before anything else. `policies.py` has its two kinds, and explains their attributes."""
-
-    machine_kind: ClassVar[type[TransactionMachine]]
-    changes_in_place: ClassVar[bool]
-    undoes_each_error: ClassVar[bool]
-    survives_errors: ClassVar[bool]
-    has_own_writes: ClassVar[bool]
-    holds_outputs: ClassVar[bool]
-    has_blocks: ClassVar[bool]
-    one_commit: ClassVar[str]  # advice for a method
+class Journal:
+    """Call `load`, and set `view`, before anything else."""
 
     __slots__ = (
         "__weakref__",
         "_awaited_turns",
-        "_due",
-        "_due_aside",
-        "_next_write",
+        "_pause",
         "_timer",
         "clock",
         "closed",
@@ -176,7 +160,7 @@ class Journal(ABC):
         self.clock = clock
         self.host = host
         self.parts = Parts()
-        self.machine = self.machine_kind(self.parts)
+        self.machine = TransactionMachine(self.parts)
         self.view: View
         self.on_commit: Callable[[Transaction], None] | None = None  # called when `committed` has its changes
         self.listener: ObjectListener | None = None
@@ -186,15 +170,12 @@ class Journal(ABC):
         self.runs_ahead = False  # see `durable/convoy.py`
         self.signs: dict[Pid, Transaction] | None = None  # see `served`
         self.token: Loaded  # names the claim under which the state was loaded
-        self._due: bytes | None = None  # the part `DUE` as of the last commit
-        self._due_aside: bytes | None = None  # that of the rows aside. The store gets the earlier one
         self._timer: Timer | None = None
-        self._next_write: Event | None = None  # if somebody waits for it
+        self._pause: Transaction | None = None  # keeps the turn from writers while readers wait to begin
         self._awaited_turns: dict[Transaction, Future[Exception | None]] = {}
 
     async def load(self) -> None:
         self.token, loaded = await self.owned.load(self.key).result()
-        self._due = loaded.get(DUE)
         async for some in slices(loaded.items(), AT_ONCE):
             for part, data in some:
                 self.parts.set(part, data)
@@ -216,12 +197,18 @@ class Journal(ABC):
         return tuple(signs[pid] for pid in current_call_chain() if pid in signs)
 
     def writer(self) -> Transaction | None:
-        """The current transaction, if it has the turn of a class with a model."""
+        """The current transaction, if it has the turn."""
         return one if (one := RUNNING.get()[1]) is self.machine.holder else None
 
-    @abstractmethod
     def require_writer(self, what: str) -> None:
         """Raise `RuntimeError` if the running code may only read."""
+        if self.writer() is None:
+            raise RuntimeError(
+                f"{self.host} cannot use {what} here, so nothing happened. In run, jobs, tasks and @reentrant methods, "
+                "put it inside `async with quorate.transaction():`"
+            )
+        if (one := RUNNING.get()[1]) is not None and one.sealed:
+            raise RuntimeError(f"{self.host} cannot use {what} {SEALED}")
 
     def refuse_left_behind(self, what: str) -> None:
         """Raise `RuntimeError` in a task that a failed message or block has awaited. It also warns, because `gather` drops such an error.
@@ -242,12 +229,6 @@ class Journal(ABC):
             )
             self.host.warn(text)
             raise RuntimeError(f"{self.host} {text}")
-
-    def read(self, name: bytes | None) -> None:
-        """See `TransactionMachine.read`."""
-        machine = self.machine
-        if len(machine.unsaved) > (RUNNING.get()[1] in machine.unsaved):
-            machine.read(self.current() or machine.background, name)
 
     def change(self, part: bytes, data: bytes | None) -> Transaction | None:
         """Change a part. Returns the current transaction."""
@@ -272,10 +253,10 @@ class Journal(ABC):
             self.machine.work_of(one).undos.append(effect)
 
     async def save(self) -> None:
-        """Commit midway, and wait until that is durable. Without a model, all unsaved changes go along. See `StoredState.save`."""
+        """Commit midway, and wait until that is durable. Raises what `quorate.commit` raises."""
         one, retires = self.current() or self.machine.background, self.machine.life is not Life.LIVING
         self.collect(one)
-        self._write_all(one)
+        self.write(one)
         await self.written()
         if retires:
             await self.host.not_retiring()
@@ -294,7 +275,7 @@ class Journal(ABC):
             self.machine.change_apart(part, data)
         if not self.host.alive():
             self.machine.abandon()
-        self._carry_out(self.machine.commit(None, []))
+        self._carry_out(self.machine.commit([]))
         await self.written()
 
     def save_later(self) -> None:
@@ -304,44 +285,20 @@ class Journal(ABC):
 
     def _save_unasked(self) -> None:
         self._timer = None
-        self._write_all(self.machine.background)
-
-    # Rows that no transaction sees
-
-    def set_aside(self, table: bytes) -> None:
-        """Forget a loaded table of the library, and the part `DUE` unless that may be for the outbox."""
-        self.parts.own_tables.pop(table, None)
-        self._due_aside = self._due
-        if self._due != Hint(IMMEDIATELY).encode():
-            self._due = None
-            self.parts.set(DUE, None)
-
-    def save_aside(self, rows: Changes, due: bytes | None, waiter: Waiter) -> None:
-        """Write such rows, and the time at which they need the object. That works after a crash too, until the next start."""
-        token = self.token
-        if rows and self.machine.reversible is not None:
-            rows = rows | self.machine.end_way_back()
-        if (stored := earlier(self._due, due)) != earlier(self._due, self._due_aside):
-            rows = rows | {DUE: stored}
-        if token.refusal is not None:  # they do not depend on what was refused, but the time may
-            token, rows = replace(token, refusal=None), rows | {DUE: Hint(IMMEDIATELY).encode()}
-        self._due_aside = due
-
-        def ended(_: Save, error: Exception | None) -> None:
-            if error is not None and self.owned.lasts() and self.host.alive() and not self.closed:
-                self.host.refused(error)
-            waiter(error or token.refusal)
-
-        if rows and self.retired is None:
-            self.owned.save(Save(self.key, token, rows, ended))
-        else:
-            waiter(None)
+        self.write(self.machine.background)
 
     # The steps of a transaction, for `messages.py`
 
-    @abstractmethod
     def begin(self, kind: Kind, serves: tuple[Transaction, ...] = ()) -> Transaction:
         """Begin the transaction of the running code. Await `turn` and `earlier_commits`. Call `end` in any case."""
+        one = Transaction(kind, serves)
+        RUNNING.set((ref(self), one))
+        if kind is EXCLUSIVE:
+            one.sender = CURRENT_PID.get()
+            self.machine.ask_turn(one)
+            if one.phase is OPEN:
+                self.view.began()
+        return one
 
     async def turn(self, one: Transaction) -> None:
         if one.phase is Phase.WAITING:
@@ -353,13 +310,38 @@ class Journal(ABC):
                 del self._awaited_turns[one]
             self.view.began()
 
-    @abstractmethod
     def must_wait(self) -> bool:
         """Whether a `def` method cannot begin now."""
+        machine = self.machine
+        if machine.turns or machine.background in machine.unsaved:
+            return True
+        return bool(machine.writes) and not self.runs_ahead and machine.is_saving()
 
-    @abstractmethod
     async def earlier_commits(self, one: Transaction) -> None:
         """Wait until the commits that it would see are durable, so that its code may act outside. Raises as `written` does."""
+        machine = self.machine
+        if machine.background in machine.unsaved:  # of a stream that yields unsaved
+            self.write(machine.background)
+        if one.kind is EXCLUSIVE:
+            if machine.failure is not None or (machine.writes and machine.is_saving()):
+                await self.written()
+            return
+        if self._pause is not None and not machine.is_saving():
+            await sleep(0)  # earlier readers are about to begin
+        while machine.failure is not None or machine.is_saving():
+            await (self._written_in_pause() if self._pause is None else self.written())
+
+    async def _written_in_pause(self) -> None:
+        """It does not wait for the turn, whose holder may wait for the reader."""
+        self._pause = pause = Transaction(EXCLUSIVE)
+        self.machine.ask_turn(pause)
+        try:
+            await self.written()
+            while self.machine.is_saving():
+                await self.written()
+        finally:
+            self._pause = None
+            self.end(pause)
 
     def refuse_turn(self, one: Transaction, error: CallError) -> None:
         """Fail a message that waits for its turn."""
@@ -391,17 +373,16 @@ class Journal(ABC):
         """Whether an exclusive transaction has changed anything since its last commit."""
         return bool(one.edits) or one.retires or self.view.changed()
 
-    @abstractmethod
     def has_content(self) -> bool:
         """Whether the next write would leave a part of the user in the store."""
+        return bool(self.committed.names())
 
-    @abstractmethod
-    def held_copy(self, reply: object) -> object:
-        """A copy that the method cannot change while it waits for the save."""
-
-    @abstractmethod
     def hold_reply(self, one: Transaction, answer: Effect, undo: Effect, *, is_own: bool) -> None:
         """Call `answer` when what `one` has seen is durable. A reply to its own caller commits it."""
+        self.after_commit(answer)
+        self.on_undo(undo)
+        if (is_own or self.writer() is None) and not one.retires:
+            self.write(one)
 
     def savepoint(self, one: Transaction) -> Savepoint:
         self.collect(one)
@@ -419,15 +400,10 @@ class Journal(ABC):
                 machine.abandon()
         if not self.host.alive():  # the next process of an entity may have loaded the state
             machine.abandon()
-        elif not self.changes_in_place:
-            self.view.writing()
-        write = machine.commit(one, saved)
+        write = machine.commit(saved)
         if self._timer is not None and not machine.unsaved:
             self._timer.cancel()
             self._timer = None
-        if self._next_write is not None:
-            self._next_write.set()
-            self._next_write = None
         self._carry_out(write)
         if self.on_commit is not None:
             self.on_commit(one)
@@ -438,16 +414,16 @@ class Journal(ABC):
         if self.on_commit is not None:
             self.on_commit(one)
 
-    def _write_all(self, one: Transaction) -> None:
-        self.write(one)
-
     def undo(self, one: Transaction, since: Savepoint | None = None) -> None:
         """Take its work back. It stays open."""
         self.view.undoing(one, since)
-        self._undone(one, self.machine.undo(one, since))
+        undos = self.machine.undo(one, since)
+        self.view.undone(one)
+        for undo in undos:
+            undo()
 
     async def prepare_undo(self, one: Transaction, error: BaseException) -> None:
-        """Do most of a large undo in slices. `undo` or `abort` has to follow without an `await`, also if this is cancelled.
+        """Do most of a large undo in slices. `undo` has to follow without an `await`, also if this is cancelled.
 
         Meanwhile a stand-in has the turn, so the tasks of the message can neither read nor commit half of its changes.
         """
@@ -463,16 +439,6 @@ class Journal(ABC):
         finally:
             self.machine.pass_turn(stand_in, one)
 
-    def abort(self, one: Transaction) -> None:
-        """See `TransactionMachine.abort`."""
-        self.view.undoing(one, None)
-        self._undone(one, self.machine.abort(one))
-
-    def _undone(self, one: Transaction, undos: list[Effect]) -> None:
-        self.view.undone(one)
-        for undo in undos:
-            undo()
-
     def end(self, one: Transaction) -> None:
         self.view.ended(one)
         if one.failed and RUNNING.get()[1] is one:  # only the tasks that it has started are left behind
@@ -484,7 +450,7 @@ class Journal(ABC):
     def last_transaction(self) -> Generator[None, None, None]:
         """For `hand_over`, when no other code runs. Afterwards, the last changes are being saved, and further ones are refused."""
         for unbegun in self.machine.turns[::-1]:
-            self.abort(unbegun)
+            self.undo(unbegun)
             self.end(unbegun)
         one = self.begin(EXCLUSIVE)
         one.task = current_task()
@@ -492,23 +458,19 @@ class Journal(ABC):
             yield
             self.collect(one)
         except BaseException:
-            if self.undoes_each_error:
-                self.undo(one)
+            self.undo(one)
             self.save_later()
             raise
         finally:
             self.settle(one)
             self.end(one)
-        self._write_all(self.machine.background)
+        self.write(self.machine.background)
         self.closed = True
 
     # Writes
 
     def _carry_out(self, write: Write) -> None:
         if write.changes:
-            if DUE in write.changes:
-                self._due = write.changes[DUE]
-                write.changes[DUE] = earlier(self._due, self._due_aside)
             ended: Callable[[Save, Exception | None], None] = self._write_ended
             if self.listener is not None:
                 ended = partial(self._told_write_ended, self.listener.saves(write.changes))
@@ -551,10 +513,6 @@ class Journal(ABC):
             error = await ended
         if error is not None:
             raise error
-
-    async def write_when_whole(self, one: Transaction) -> None:
-        """Like `write`, for code that runs beside messages."""
-        self.write(one)
 
     # Retirement
 

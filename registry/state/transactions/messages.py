@@ -1,12 +1,12 @@
 """Runs a message of a `Durable` as one transaction, and holds its reply back until that is durable.
 
-| the method                 | with a model                | without                       |
-|----------------------------|-----------------------------|-------------------------------|
-| returns, or raises `Exit`  | commit                      | commit                        |
-| raises a declared error    | undo                        | commit                        |
-| asks for a `Retry`         | undo                        | undo                          |
-| raises any other exception | undo; the object goes on    | abort; the object restarts    |
-| is cancelled               | undo                        | abort                         |
+| the method                 | its transaction             |
+|----------------------------|-----------------------------|
+| returns, or raises `Exit`  | commit                      |
+| raises a declared error    | undo                        |
+| asks for a `Retry`         | undo                        |
+| raises any other exception | undo; the object goes on    |
+| is cancelled               | undo                        |
 """
 
 from asyncio import current_task, sleep
@@ -64,12 +64,11 @@ async def handle(
 ) -> Any:
     """Await `work()` as one transaction, and return when that is durable. It is exclusive, unless another one was `begun` for it.
 
-    Unless errors are `contained`, an undeclared one is raised as it is, also in a class with a model.
+    Unless errors are `contained`, an undeclared one is raised as it is.
     """
     one, replies = begun or journal.begin(EXCLUSIVE), True
     try:
-        if journal.has_blocks:
-            one.task = current_task()
+        one.task = current_task()
         if one.phase is Phase.WAITING:
             _refuse_cycle(journal)
             await journal.turn(one)
@@ -78,8 +77,6 @@ async def handle(
             one.phase = OPEN
         else:
             await journal.earlier_commits(one)
-        if not journal.changes_in_place:
-            return await work()
         try:
             try:
                 result = await work()
@@ -98,13 +95,11 @@ async def handle(
             raise
         raise answer from None
     finally:
-        retires, beside = journal.machine.life is not Life.LIVING, one.kind is Kind.ENDLESS
-        if replies and not beside:
+        retires = journal.machine.life is not Life.LIVING
+        if replies:
             journal.write(one)
         journal.end(one)
         try:
-            if replies and beside:
-                await journal.write_when_whole(one)
             if replies:
                 await journal.written()
         except told as error:
@@ -127,14 +122,13 @@ def handle_plainly(
         result = call_method(method, server, args, kwargs)
         if journal.host.unbegun is not None and method is not _first_step:
             journal.host.verify()
-        collects = journal.changes_in_place and method is not _first_step  # or `invoke` has done it
+        collects = method is not _first_step  # or `invoke` has done it
         if type(result) is CoroutineType or one.retires or (collects and journal.view.early_changes(one)):
             one.phase, rest = STALLED, handle(journal, partial(_rest, journal, result), told, begun=one)
             one.unbegun += (result, rest) if type(result) is CoroutineType else (rest,)
             return rest
-        if method is not _first_step:
-            result = journal.view.detached(result)
         if collects:
+            result = journal.view.detached(result)
             journal.collect(one)
     except BaseException as error:
         if one.retires and isinstance(error, Exit):
@@ -195,8 +189,8 @@ def _resumed(steps: Any) -> Generator[Any, None, Any]:
 async def invoke(
     journal: Journal, method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> Any:
-    """Call a user's method inside `handle`. With a model, its changes are in the parts when this returns, and undone if it raises."""
-    if not journal.undoes_each_error or (one := journal.current()) is None:
+    """Call a user's method inside `handle`. Its changes are in the parts when this returns, and undone if it raises."""
+    if (one := journal.current()) is None:
         return await result_of(journal, method, server, args, kwargs)
     one.edits = 0
     try:
@@ -242,7 +236,7 @@ def detached_arguments(
 
 
 async def prepare(journal: Journal, one: Transaction) -> None:
-    """Do all that can still fail a transaction of a class with a model. Its commit has to follow without an `await`."""
+    """Do all that can still fail a transaction. Its commit has to follow without an `await`."""
     await journal.collect_in_slices(one)
     if one.retires:
         one.retires = False
@@ -264,24 +258,21 @@ def _after_error(
 ) -> BaseException | None:
     """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted."""
     if asks_for_retry(error):
-        (journal.undo if one.undoable else journal.abort)(one)
+        journal.undo(one)
         return error
     declared = isinstance(error, CallRejected) or expected_in(error, told) is not None
-    if isinstance(error, Exit) and journal.changes_in_place:
+    if isinstance(error, Exit):
         try:
             error.reply = journal.view.detached(error.reply)
             journal.collect(one)
         except Exception as unstorable:  # noqa: BLE001 -- the user's validators run
             return _after_error(journal, one, unstorable, told, contained=contained)
-    if isinstance(error, Exit) or (declared and not journal.undoes_each_error):
         return error
     journal.view.detached(error)
-    journal.abort(one)
+    journal.undo(one)
     if declared:
         return error
-    goes_on = (
-        journal.survives_errors and contained and journal.machine.failure is None and journal.owned.lasts()
-    )
+    goes_on = contained and journal.machine.failure is None and journal.owned.lasts()
     if not (goes_on and isinstance(error, Exception)):
         return None
     journal.host.failed(error, saved=one.sealed)
@@ -340,8 +331,7 @@ class StreamCommits:
         journal = self._journal
         machine, parts, one = journal.machine, journal.parts, journal.writer() or self._message
         copy = journal.view.detached(item)
-        if journal.changes_in_place:
-            await prepare(journal, one)
+        await prepare(journal, one)
         changed = one in machine.unsaved
         journal.settle(one)
         if machine.life is not Life.LIVING:
@@ -350,7 +340,7 @@ class StreamCommits:
             journal.change_apart(LIFE, self._life)
             self._waits = True  # a life that a crash has lost would look like a deletion
         if self._waits:
-            await journal.write_when_whole(one)
+            journal.write(one)
             await journal.written()
             self._waits = self._saves
         elif (now := journal.clock.monotonic()) >= self._save_at and not machine.is_midway(

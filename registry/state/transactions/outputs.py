@@ -1,6 +1,6 @@
 """What a transaction sends to other processes.
 
-With a model, casts wait for its commit, and calls must not precede it. Without, both leave immediately.
+Casts wait for its commit, and calls must not precede it.
 """
 
 from collections.abc import Callable, Mapping, Sequence

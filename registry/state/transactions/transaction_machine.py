@@ -3,14 +3,13 @@
 All transactions change the same parts in memory, and each remembers what its parts were. A commit turns those parts into a `Write`.
 Writes end in order, and several may be under way. An effect or a reply waits for the last write before it.
 
-A class with a model has an `IsolatedMachine`, and a class without has a `SharedMachine`.
+Only the transaction that has the *turn* changes the user's state. Others read what is committed.
 
 * No effect leaves before the store has the changes that precede it, and none leaves after an undo.
-* A commit that depends on nothing has no change of another message.
+* A commit has no change of another message.
 * After a failed write, nothing more is written, and all later replies fail.
 """
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
@@ -48,10 +47,8 @@ class Work:
 
     before: Changes = field(default_factory=dict)  # what its parts were
     after: Changes = field(default_factory=dict)  # what the same parts are now, whoever has changed them last
-    names: set[bytes] = field(default_factory=set)  # of their values and tables
     effects: list[Effect] = field(default_factory=list)
     undos: list[Effect] = field(default_factory=list)
-    users: dict["Transaction", None] = field(default_factory=dict)  # that depend on it
     savepoints: tuple["Savepoint", ...] = ()  # of the blocks that are open
 
 
@@ -62,14 +59,14 @@ class Transaction:
     kind: Kind
     serves: tuple["Transaction", ...] = ()  # reentrant calls whose work it does
     phase: Phase = Phase.OPEN
-    undoable: bool = True  # no other transaction has overwritten or saved its changes
+    undoable: bool = True  # of an inner block: no task from outside of it has made a change
     edits: int = 0  # since its last commit, other than marks
     before_write: Callable[["Transaction"], object] | None = None  # see `Way.commits_midway`
     returned: bool = False  # its method has ended, and its `Way` records that
     blocks: int = 0  # of `quorate.transaction()` that are open in it
     sealed: bool = False  # its last block has committed, so it may change nothing more
     retires: bool = False  # its commit deletes the object
-    failed: bool = False  # it was undone in a class with a model, so its tasks may change nothing any more
+    failed: bool = False  # it was undone, so its tasks may change nothing any more
     eager: bool = False  # it runs a coroutine without a task
     unbegun: tuple[Coroutine[Any, Any, Any], ...] = ()  # to close if it never goes on after `STALLED`
     task: object = None  # that runs it
@@ -115,7 +112,7 @@ class Life(Enum):
     RETIRED = auto()
 
 
-class TransactionMachine(ABC):
+class TransactionMachine:
     """The transactions of one start of an object."""
 
     __slots__ = (
@@ -194,25 +191,13 @@ class TransactionMachine(ABC):
 
     # Changes
 
-    def read(self, one: Transaction, name: bytes | None) -> None:
-        """It reads a value or a table without isolation. None: all of them."""
-        for other, work in self.unsaved.items():
-            if other is not one and (name is None or name in work.names):
-                work.users[one] = None
-
-    def depends(self, one: Transaction) -> bool:
-        return any(one in work.users for work in self.unsaved.values())
-
     def change(self, one: Transaction, part: bytes, data: bytes | None) -> None:
         if self.life is not Life.LIVING and one not in self._retirers:
             self._drops = True
         before, name = self.parts.set(part, data), table_and_key(part)[0] if 0 in part else part
-        for other, theirs in list(self.unsaved.items()):
-            if other is not one and (name in theirs.names or part in theirs.before):
-                theirs.users[one] = None
-                if part in theirs.before:
-                    self.work_of(one).users[other], other.undoable = None, False
-                    theirs.after[part] = data
+        for other, theirs in self.unsaved.items():
+            if other is not one and part in theirs.before:
+                theirs.after[part] = data
         if before != data:
             work = self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
             for savepoint in work.savepoints:
@@ -222,7 +207,6 @@ class TransactionMachine(ABC):
             work.before.setdefault(part, before)
             work.after[part] = data
             if name:
-                work.names.add(name)
                 one.edits += 1
 
     def change_apart(self, part: bytes, data: bytes | None) -> None:
@@ -250,9 +234,10 @@ class TransactionMachine(ABC):
     def work_of(self, one: Transaction) -> Work:
         return self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
 
-    @abstractmethod
     def uncommitted(self) -> Changes:
-        """What the parts were that open transactions have changed."""
+        """What the parts were that the open transaction has changed."""
+        work = self.unsaved.get(self.turns[0]) if self.turns else None
+        return {} if work is None else work.before
 
     def is_midway(self, *kinds: Kind) -> bool:
         """Whether a transaction of one of these kinds has unsaved work."""
@@ -262,35 +247,29 @@ class TransactionMachine(ABC):
 
     def settle(self, one: Transaction) -> None:
         """Commit without a write: the work is whole, and goes with a later write."""
-        one.edits, one.undoable = 0, True
+        one.edits = 0
         if (work := self.unsaved.pop(one, None)) is None:
             return
-        later = self.work_of(self.background)
-        later.effects += work.effects
-        self._leave(one, work, later)
+        self.work_of(self.background).effects += work.effects
+        self._apart |= work.after
 
-    @abstractmethod
-    def _leave(self, one: Transaction, work: Work, later: Work) -> None:
-        """Leave its changes to a later write."""
-
-    @abstractmethod
     def saved_with(self, one: Transaction) -> list[Transaction]:
         """The transactions whose work a commit of this one saves."""
+        own = [one] if one in self.unsaved and one is not self.background else []
+        return [self.background, *own] if self.background in self.unsaved else own
 
-    def commit(self, one: Transaction | None, saved: list[Transaction]) -> Write:
+    def commit(self, saved: list[Transaction]) -> Write:
         """Commit the result of `saved_with`. If the result has no changes, its effects may leave now."""
         changes, self._apart, parts = self._apart, {}, self.parts
         effects: list[Effect] = []
         for each in saved:
             work = self.unsaved.pop(each)
-            each.edits, each.undoable = 0, not work.before and each.undoable
+            each.edits = 0
             changes |= work.after
             if self._drops and each not in self._retirers:
                 self._doubtful += tuple(work.effects)
             else:
                 effects += work.effects
-        if one is not None:
-            one.undoable = True
         if self.failure is not None:
             return Write({}, [])
         if changes and self.life is not Life.RETIRED:
@@ -366,10 +345,6 @@ class TransactionMachine(ABC):
                 self._set(part, data)
             yield
 
-    def abort(self, one: Transaction) -> list[Effect]:
-        """It has crashed, or was cancelled."""
-        return self.undo(one)
-
     def abandon(self) -> None:
         """Nothing that is unsaved may be saved."""
         if (self.unsaved or self._apart) and self.life is not Life.RETIRED:
@@ -391,7 +366,7 @@ class TransactionMachine(ABC):
         if self.life is Life.LIVING:
             self.life = Life.RETIRING
         if one is not None:
-            self._retirers += (one,)
+            self._retirers += (*one.serves, one)
         self._drops |= any(other not in (self.background, *self._retirers) for other in self.unsaved)
 
     def call_off_retirement(self) -> None:
@@ -406,57 +381,3 @@ class TransactionMachine(ABC):
     def may_lose(self, one: Transaction) -> bool:
         """Whether its reply may depend on changes that a retirement drops."""
         return self._drops and one not in self._retirers
-
-
-class IsolatedMachine(TransactionMachine):
-    """Only the transaction that has the *turn* changes the user's state. Others read what is committed."""
-
-    __slots__ = ()
-
-    def uncommitted(self) -> Changes:
-        work = self.unsaved.get(self.turns[0]) if self.turns else None
-        return {} if work is None else work.before
-
-    def _leave(self, one: Transaction, work: Work, later: Work) -> None:
-        self._apart |= work.after
-
-    def saved_with(self, one: Transaction) -> list[Transaction]:
-        own = [one] if one in self.unsaved and one is not self.background else []
-        return [self.background, *own] if self.background in self.unsaved else own
-
-    def begin_retirement(self, one: Transaction | None) -> None:
-        self._retirers += () if one is None else one.serves
-        super().begin_retirement(one)
-
-
-class SharedMachine(TransactionMachine):
-    """All code sees all changes. A transaction that has used an unsaved change of another *depends* on it, and saves the work of both."""
-
-    __slots__ = ()
-
-    def uncommitted(self) -> Changes:
-        return {part: data for work in reversed(self.unsaved.values()) for part, data in work.before.items()}
-
-    def _leave(self, one: Transaction, work: Work, later: Work) -> None:
-        for part, before in work.before.items():
-            later.before.setdefault(part, before)
-        later.after |= work.after
-        later.names |= work.names
-        later.users |= work.users | {one: None}
-        for used in self.unsaved.values():
-            if one in used.users:
-                used.users[self.background] = None
-
-    def saved_with(self, one: Transaction) -> list[Transaction]:
-        unsaved, background, needed = self.unsaved, self.background, [one]
-        if len(unsaved) == (one in unsaved) + (one is not background and background in unsaved):
-            return list(unsaved)
-        for each in needed:
-            needed += [other for other, work in unsaved.items() if each in work.users and other not in needed]
-        return [each for each in needed if each in unsaved]
-
-    def abort(self, one: Transaction) -> list[Effect]:
-        """Other code may have used its changes, so the object cannot go on."""
-        if one in self.unsaved and self.unsaved[one].before:
-            self.abandon()
-        return self.undo(one)

@@ -9,12 +9,18 @@ from django.apps import apps
 from quorate.django.discovery import exports_of_applications
 
 REPORTS = """
+import dataclasses
 import quorate
 
 @quorate.only_one("report")
 async def report(own): ...
 
-class Ledger(quorate.Durable, name="ledger"): ...
+class Base(quorate.Durable): ...
+
+@dataclasses.dataclass
+class Lines: ...
+
+class Ledger(Base, quorate.Durable[Lines], name="ledger"): ...
 
 exports = [Ledger]
 """
