@@ -11,12 +11,11 @@ neither saving nor dropping it is safe. The same holds if an inner block fails a
 """
 
 from asyncio import Task, current_task, get_running_loop
-from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from copy import copy
 from dataclasses import dataclass
-from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
 from weakref import ref
@@ -25,10 +24,11 @@ from quorate.core import CallerError, Timer, slices
 from quorate.core.runtime.real import RealClock
 from quorate.core.scheduling.cleanup import PROGRAM
 from quorate.registry.state.models.copies import detached
+from quorate.registry.state.models.outdated import Why
+from quorate.registry.state.models.owners import Owner
 from quorate.registry.state.models.records import ATOMS
 from quorate.registry.state.models.schema import Schema
-from quorate.registry.state.models.state import ModelState
-from quorate.registry.state.models.table import Table
+from quorate.registry.state.models.state import UNSEEN, ModelState
 from quorate.registry.state.models.upgrades import AT_ONCE, plain_state, upgraded_parts
 from quorate.registry.state.transactions import parts
 from quorate.registry.state.transactions.journal import (
@@ -40,11 +40,9 @@ from quorate.registry.state.transactions.journal import (
     running_journal,
 )
 from quorate.registry.state.transactions.parts import Changes
-from quorate.registry.state.transactions.transaction_machine import Savepoint, Transaction, TransactionMachine
+from quorate.registry.state.transactions.transaction_machine import Savepoint, Transaction
 
 from .awaitables import Done
-from .kept_references import KeptReferences, Reference
-from .kept_writes import KeptWrites
 
 LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
 OUTSIDE = (
@@ -52,13 +50,9 @@ OUTSIDE = (
     "and change self.state inside `async with quorate.transaction():`. A value that was read before the block is a copy. "
     "A thread or a callback must not change the state after its message has ended"
 )
-KEPT = (
-    "keeps in self.{} what it has assigned to its state. The state goes on with a copy, so that attribute will not show later "
-    "changes. Read self.state in each message. If the attribute is a template, assign a copy of it [advice]"
-)
-FOLLOWS = (
-    "has replaced {}, so a helper from take_over now refers to the new one. If that helper should keep the former contents, as a "
-    "batch, give it a copy. Otherwise let it read self.state each time, which ends this warning [notice]"
+EDITED = (
+    "has put a value into self.state that was changed later, outside its transactions. The state has a copy, so that change "
+    "is not saved. If that is intended, assign copy.deepcopy(value) [advice]"
 )
 BESIDE_BLOCK = (
     "has a task that made a change while an inner quorate.transaction() was open, and that block has failed. The block cannot be "
@@ -92,7 +86,7 @@ def _before_step() -> Callable[[], None] | None:
             RUNNING.set((owner, one := block))
     if (journal := running_journal()) is None or not isinstance(view := journal.view, ModelView):
         return None
-    checks = [None if one is None else view.watch_step(one), view.watch_former(one)]
+    checks = [None if one is None else view.watch_step(one), view.watch_removed(one)]
 
     def after_step() -> None:
         for check in filter(None, checks):
@@ -105,10 +99,6 @@ def _identity(journal: Journal) -> object:
     """Equal for all starts of one object. The loop stands for a cluster without an id, or a simulated one, whose id repeats."""
     cluster_id = journal.owned.cluster_id if isinstance(journal.clock, RealClock) else b""
     return cluster_id or ref(get_running_loop()), journal.owned.name, journal.key
-
-
-def _has_turn(machine: TransactionMachine) -> bool:
-    return machine.holder is not None and machine.holder is RUNNING.get()[1]
 
 
 @dataclass(slots=True, eq=False)
@@ -141,20 +131,14 @@ class ModelView:
         "_collected",
         "_commits",
         "_committed",
-        "_followed",
         "_fresh",
         "_host",
-        "_in_attributes",
-        "_kept",
-        "_kept_writes",
         "_machine",
         "_own",
         "_program",
         "_readers",
         "_refusal",
         "_schema",
-        "_starts",
-        "_templates",
         "_thread",
         "_upgrading",
     )
@@ -164,12 +148,7 @@ class ModelView:
         self._clock, self._codec, self._host = journal.clock, journal.codec, journal.host
         self._machine, self._committed = journal.machine, journal.committed
         self._own = ModelState(
-            schema,
-            journal.parts,
-            journal.codec,
-            journal.host.warn,
-            partial(_has_turn, journal.machine),
-            _identity(journal),
+            schema, journal.parts, journal.codec, journal.host.warn, Owner(_identity(journal))
         )
         self._readers: dict[Task[Any] | None, _Reader] = {}
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
@@ -177,12 +156,6 @@ class ModelView:
         self._commits = 0  # counts those that did
         self._blocks: dict[Savepoint, Transaction] = {}  # see `_BLOCKS`
         self._refusal: str | None = None  # why the open transaction must not commit
-        self._templates: tuple[Reference, ...] = ()  # those that had the instance before it was assigned
-        self._kept = KeptReferences(schema.model)
-        self._kept_writes: KeptWrites | None = None
-        self._in_attributes: tuple[int, ...] = ()  # the ids of the instance and tables that attributes have
-        self._followed: tuple[str, ...] = ()  # the fields that have had `FOLLOWS`
-        self._starts = True  # the transaction of `take_over` has not ended
         self._program = PROGRAM.get()
         self._thread = get_ident()
         self._upgrading = False
@@ -215,8 +188,7 @@ class ModelView:
                 f"{self._host} has no self.state in upgrade yet; change the plain data in old.state"
             )
         if (holder := self._machine.holder) is not None and holder is RUNNING.get()[1]:
-            if self._kept_writes is not None:
-                self._kept_writes.note_successors()
+            UNSEEN[self._own] = self._thread
             return self._own.instance()
         if get_ident() != self._thread:
             raise RuntimeError(f"{self._host} {IN_THREAD}")
@@ -240,71 +212,23 @@ class ModelView:
         """A number that grows when a commit changes the state that the running task has read."""
         return self._commits if current_task() in self._readers else 0
 
-    def replace(self, new: object, *, is_temporary: bool) -> None:
-        is_other = not self._own.shows(new)
+    def replace(self, new: object) -> None:
         is_read = any(reader.state.shows(new) for reader in self._readers.values())
-        former = self._own.instance() if self._kept.has(self._own.instance()) else None
-        self._own.replace(copy(new) if is_read else new, is_temporary=is_temporary)
-        if is_other:
-            self._templates += tuple(self._kept.find(self._host.attributes(), self._own.template_ids()))
-        if self._kept_writes is not None and former is not None and former is not new:
-            self._kept_writes.replaced(former)
+        self._own.replace(copy(new) if is_read else new)  # each commit assigns to that of a reader
+        UNSEEN[self._own] = self._thread
 
-    def _reset_kept_writes(self, *, watch: bool) -> None:
-        if self._kept_writes is not None:
-            self._kept_writes.close()
-            self._kept_writes = None
-        if watch and self._kept.following:
-            self._kept_writes = KeptWrites(self._kept, self._own, partial(_has_turn, self._machine))
-
-    def keeps(self, ids: set[int]) -> bool:
-        references = self._kept.find(self._host.attributes(), ids)
-        return any(not any(map(one.is_same, self._templates)) for one in references)
-
-    def follow(self, copies: Sequence[tuple[object, object]], inner: set[int]) -> None:
-        """What was read from `self.state` stays in the state. Any other reference of a helper may serve other objects too."""
-        attributes = self._host.attributes()
-        by_id = {id(assigned): copied for assigned, copied in reversed(copies)}
-        for reference in self._kept.find(attributes, by_id):
-            copied = by_id.get(key := id(reference.get()))
-            if copied is None or (key not in inner and reference.holder is not attributes):
-                continue
-            if key in inner or not (
-                isinstance(copied, Table) or any(map(reference.is_same, self._templates))
-            ):
-                reference.set(copied)
-            else:
-                self._host.warn(KEPT.format(reference.key))
-
-    def _follow_replacements(self) -> None:
-        if self._starts and self._own.is_held():
-            self._kept.start(self._host.attributes(), self._own.roots())
-        elif self._kept.following:
-            for field in self._kept.left_by_helpers(self._host.attributes(), self._own.roots()):
-                if field not in self._followed:
-                    self._followed += (field,)
-                    self._host.warn(FOLLOWS.format(f"self.state.{field}" if field else "self.state"))
-            self._kept.follow(self._own.roots())
-        self._starts = False
-        self._in_attributes = ()
-        if self._own.is_held() and self._own.roots():
-            self._in_attributes = tuple(self._attribute_ids() & set(map(id, self._own.roots().values())))
-            for field in self._schema.rows:
-                self._own.watch_writes(field)
-        if self._own.former:
-            self._watch_steps()
-
-    def _attribute_ids(self) -> set[int]:
-        return set(map(id, self._host.attributes().values()))
-
-    def watch_former(self, origin: Transaction | None) -> Callable[[], None] | None:
-        """A task that works off a replaced table must not fail the transaction that is open meanwhile."""
-        former, holder = self._own.former, self._machine.holder
-        if not former or holder is None or origin is holder or holder.task is current_task():
+    def watch_removed(self, origin: Transaction | None) -> Callable[[], None] | None:
+        """A task that works off a batch must not fail the transaction that is open meanwhile."""
+        outdated, holder = self._own.outdated, self._machine.holder
+        if not outdated or holder is None or origin is holder or holder.task is current_task():
             return None
-        live = self._own.live_ids()
-        before = former.changed_ids(live)
-        return lambda: former.accept(former.changed_ids(live) - before, live)
+        before = set(outdated.changed(Why.REMOVED))
+
+        def after_step() -> None:
+            for snapshot in set(outdated.changed(Why.REMOVED)) - before:
+                snapshot.take()
+
+        return after_step
 
     def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
         """Between transactions, `began` notices changes."""
@@ -397,11 +321,9 @@ class ModelView:
 
     def began(self) -> None:
         self._refusal = None
-        self._reset_kept_writes(watch=True)
-        if self._own.former:
-            live = self._own.live_ids()
-            self._own.former.accept(self._own.former.changed_ids(live), live)
-        self._own.accept_edits()
+        UNSEEN[self._own] = self._thread
+        if self._own.begin():
+            self._host.warn(EDITED, loss=True)
         if self._own.changed():
             self._own.forget()
             self._host.warn(OUTSIDE)
@@ -410,14 +332,13 @@ class ModelView:
         if one is not None and one is self._machine.holder:
             if self._refusal is not None:
                 raise RuntimeError(f"{self._host} {self._refusal}")
-            if self._kept_writes is not None:
-                self._kept_writes.check()
             if changes := self._own.changes():
                 self._collected = True
             return changes
         if (reader := self._readers.get(current_task())) is not None:
             reader.require_unchanged(self._host)
         if not self._machine.turns and self._own.changed():
+            self._own.outdated.accept_edits(Why.REMOVED)
             self._own.forget()
             raise RuntimeError(f"{self._host} {OUTSIDE}")
         return {}
@@ -461,7 +382,6 @@ class ModelView:
         if one is self._machine.holder:
             self._own.forget(since)
             if since is None:
-                self._reset_kept_writes(watch=True)
                 self._refusal = None
             elif not self._blocks[since].undoable:
                 self._refusal = BESIDE_BLOCK
@@ -477,15 +397,12 @@ class ModelView:
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
         if one is self._machine.holder:
-            self._reset_kept_writes(watch=False)
-            if self._own.former:
-                self._own.former.mark_batches(self._attribute_ids().difference(self._in_attributes))
             try:
-                self._own.end(self)
-                self._templates = ()
-                self._follow_replacements()
+                self._own.end()
             except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on
                 self._host.refused(error)
+            if self._own.outdated:
+                self._watch_steps()
             if self._collected:
                 self._committed.thaw()
 

@@ -6,7 +6,6 @@ The files of this folder run such an object. `runtime.py` owns its journal, mail
 into its methods.
 """
 
-import sys
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
@@ -23,7 +22,6 @@ from quorate.registry.objects.singleton import (
     save_checkpoint,
     state_to_save,
 )
-from quorate.registry.objects.temporaries import OF_A_TEMPORARY
 from quorate.registry.objects.typed_state import OVERTAKEN, declared_model, is_open
 from quorate.registry.objects.versions import rollback_time
 from quorate.registry.state.models.schema import Schema
@@ -170,8 +168,7 @@ class Durable(Singleton[Any], Generic[Model]):
         assert runtime.model is not None
         if runtime.conversion is not None:
             runtime.conversion.state_used()
-        is_temporary = sys.getrefcount(new) == OF_A_TEMPORARY
-        runtime.model.replace(new, is_temporary=is_temporary)
+        runtime.model.replace(new)
 
     @coroutine_function
     def checkpoint(self, state: Any = HANDED_OVER) -> Coroutine[Any, Any, None]:

@@ -371,9 +371,6 @@ class DurableRuntime(Runtime):
         with suppress(CalleeExited):  # nobody waits for it
             self.cell.need_control().submit(crash, concurrent=True).add_done_callback(Future.exception)
 
-    def attributes(self) -> dict[str, Any]:
-        return getattr(self.cell.server, "__dict__", {})
-
     def warn(self, text: str, *, loss: bool = False) -> None:
         """Warnings that begin alike share their rate limit."""
         kind = text[:16].replace("%", "%%")

@@ -4,7 +4,7 @@ The dict keeps the rows, so the program may use either of them. A loop over the 
 a commit, such a loop keeps no row in memory.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import filterfalse
 from typing import Any
 
@@ -27,9 +27,6 @@ class AssignedRows(Rows):
 
     def has(self, key: object) -> bool:
         return key in self.mapping
-
-    def has_as_of_now(self) -> Callable[[object], bool]:
-        return set(self.mapping).__contains__
 
     def get(self, key: object) -> Any:
         return self.mapping[key]

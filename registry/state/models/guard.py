@@ -1,7 +1,6 @@
 """`Guard`: notices whether some code changes a state that may have unsaved changes already."""
 
 from collections import deque
-from collections.abc import Collection
 from enum import Enum
 from typing import Any
 
@@ -15,7 +14,7 @@ from .table import Table
 class Guard:
     """It covers all that can be reached from `values`. They need not be valid, because their transaction is midway."""
 
-    def __init__(self, values: list[Any], *, tables: bool = True) -> None:
+    def __init__(self, values: list[Any]) -> None:
         self.snapshot = Snapshot(None)
         self._tables: dict[int, tuple[Rows, Version]] = {}
         self.ids: set[int] = set()  # of all that was reached
@@ -26,28 +25,13 @@ class Guard:
                 and not isinstance(value, Enum)
             ):
                 self.ids.add(id(value))
-                if tables or type(value) is not Table:
-                    values += self._cover(value)
+                values += self._cover(value)
         self.snapshot.take()
 
-    def leave_out(self, ids: set[int]) -> None:
-        self.snapshot = self.snapshot.without(ids)
-        self._tables = {key: one for key, one in self._tables.items() if key not in ids}
-
-    def changed(self, free: Collection[int] = ()) -> bool:
-        """The objects with the ids in `free` do not count."""
-        return self.snapshot.changed_apart_from(free) or any(
-            rows.changed_since(version, free)
-            for key, (rows, version) in self._tables.items()
-            if key not in free
+    def changed(self) -> bool:
+        return not self.snapshot.is_intact() or any(
+            rows.changed_since(version) for rows, version in self._tables.values()
         )
-
-    def restore(self, live: Collection[int]) -> None:
-        """It leaves out the tables whose ids are in `live`. Restore the other objects of the state afterwards."""
-        self.snapshot.restore()
-        for key, (rows, version) in self._tables.items():
-            if key not in live:
-                rows.return_to(version)
 
     def _cover(self, value: Any) -> list[Any]:
         """Returns its members."""

@@ -1,63 +1,132 @@
-"""`Outdated`: objects that the program may take for parts of its state, although the state has copies in their place.
+"""`Outdated`: objects that the program may take for parts of its state, although they are not.
 
-A change of one could not be saved, so it fails its message. An object is watched until the program lets go of it, or puts it into
-the state again.
+A change of one could not be saved, so it fails its transaction, and is undone: otherwise a second attempt might find its change
+made, and succeed. An object is watched until the program lets go of it, or puts it into the state again.
+
+Python does not tell whether a list was changed before or after it left the state. So such a value is *leaving* until its
+transaction ends, and is watched from then on.
 """
 
 from collections.abc import Container, Iterable
+from enum import Enum
+from typing import NamedTuple
 
-from .remembered import REMEMBERED
+from .owners import Owner, disown
 from .snapshot import Snapshot, ids_in
 from .unstorable import Unstorable
 
+CURE = (
+    "Read it from self.state again, instead of keeping it. To change it only for your own use, copy it first"
+)
+FEW = 50
 
-class Outdated(dict[Snapshot, str]):
-    """The snapshots, with their paths. No object is in two, because each would take the other for a reference of the program."""
 
-    __slots__ = ()
+class Why(Enum):
+    """Outside of transactions, the program may change what it has removed, as when it works a batch off."""
 
-    def add(self, former: Iterable[tuple[Snapshot, str]], live: Iterable[Snapshot] = ()) -> None:
-        """Watch the objects of the `former` snapshots, except those that are still in the state."""
-        known = ids_in([*self, *live])
+    REMOVED = f"it was replaced or removed, and has then been changed through a reference to the former value. {CURE}"
+    COPIED = (
+        "it was changed through a reference that does not lead into the state. The state has taken a copy, because the value "
+        f"was assigned, was at two places, or was loaded again. {CURE}"
+    )
+
+
+class Origin(NamedTuple):
+    path: str
+    why: Why
+
+
+class Outdated(dict[Snapshot, Origin]):
+    """The watched snapshots. No object is in two, because each would take the other for a reference of the program."""
+
+    __slots__ = ("_examined", "_ids", "_kept", "_owner", "leaving")
+
+    def __init__(self, owner: Owner | None) -> None:
+        super().__init__()
+        self._owner = owner
+        self._ids: set[int] = set()  # of the watched objects
+        self.leaving: list[tuple[Snapshot, str]] = []
+        self._examined = 0  # so many of those were held when `trim_leaving` last ran
+        self._kept = FEW  # and so many when it last examined all
+
+    def add(self, former: Iterable[tuple[Snapshot, str]], why: Why, live: Iterable[Snapshot] = ()) -> None:
+        """Watch the objects of the `former` snapshots as they are now, except those that are in the state."""
+        live_ids = ids_in(live)
         for snapshot, path in former:
-            if objects := (rest := snapshot.without(known)).objects():
-                self[rest] = path
-                known.update(map(id, objects))
+            ids = ids_in([snapshot])
+            rest = snapshot.without((ids & self._ids) | (ids & live_ids))
+            if objects := rest.objects():
+                self[rest] = Origin(path, why)
+                self._ids.update(map(id, objects))
+
+    def has_removed(self, value: object) -> bool:
+        return any(one.value is value and origin.why is Why.REMOVED for one, origin in self.items())
 
     def readmit(self, ids: set[int]) -> None:
-        """These objects are in the state again."""
+        """These objects are in the state. Their changes are saved."""
+        if ids.isdisjoint(self._ids):
+            return
         for snapshot in list(self):
-            if snapshot.is_intact() and (rest := snapshot.without(ids)) is not snapshot:
+            if not snapshot.changed_apart_from(ids) and (rest := snapshot.without(ids)) is not snapshot:
+                self._ids -= ids_in([snapshot])
+                self._ids |= ids_in([rest])
                 self[rest] = self.pop(snapshot)
 
-    def take_out(self, ids: set[int]) -> list[tuple[Snapshot, str]]:
-        """These objects are assigned again, with any changes. Returns their snapshots, for an undo."""
-        taken = [
-            (snapshot, self.pop(snapshot))
-            for snapshot in list(self)
-            if not ids.isdisjoint(map(id, snapshot.objects())) and not snapshot.changed_apart_from(ids)
-        ]
-        self.add((snapshot.without(ids), path) for snapshot, path in taken)
-        return taken
+    def changed(self, why: Why | None = None) -> list[Snapshot]:
+        return [one for one, origin in self.items() if why in (None, origin.why) and not one.is_intact()]
 
-    def accept_edits(self) -> bool:
-        """Leave the program's own objects as they are now. Returns whether any had changed."""
-        edited = [one for one in self if one.owner is not None and not one.is_intact()]
+    def accept_edits(self, why: Why | None = None) -> set[Why]:
+        """Watch the objects as they are now. Returns the kinds of those that had changed."""
+        edited = self.changed(why)
         for snapshot in edited:
             snapshot.take()
-        return bool(edited)
+        return {self[one].why for one in edited}
 
-    def check(self) -> None:
-        for snapshot, path in self.items():
-            if not snapshot.is_intact():
-                raise Unstorable(
-                    "it was changed through a reference that no longer leads into the state. The state has taken a copy, because "
-                    "the value was assigned, was at two places, or was loaded again. Read it from self.state after each commit "
-                    "and in each message, instead of keeping it"
-                ).at(path)
+    def check(self, in_state: set[int]) -> None:
+        """Raises `EncodeError` if a change would be lost."""
+        self.readmit(in_state)
+        for snapshot in self.changed():
+            raise Unstorable(self[snapshot].why.value).at(self[snapshot].path)
+
+    def restore(self) -> None:
+        """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
+        for snapshot in self.changed():
+            if self._owner is not None and not self._owner.may_take(ids_in([snapshot])):
+                snapshot.take()
+            else:
+                snapshot.restore()
+
+    def contest(self) -> None:
+        """If what has changed belongs to another object, nobody knows who has changed it, so neither may commit."""
+        for snapshot in self.changed():
+            if self._owner is not None and (values := self._owner.of_others(snapshot.objects())):
+                self._owner.take(values, self[snapshot].path)
 
     def trim(self, also_in: Container[int]) -> None:
         """See `Snapshot.is_held`."""
         for snapshot in list(self):
-            if not snapshot.is_held(also_in, discount=REMEMBERED.references) and snapshot.is_intact():
+            if not snapshot.is_held(also_in) and snapshot.is_intact():
                 del self[snapshot]
+                self._ids -= ids_in([snapshot])
+                disown(snapshot.objects())
+
+    def trim_leaving(self, also_in: Container[int], live: Iterable[Snapshot]) -> None:
+        """Drop those that the program has let go of, or has only moved. It examines the older ones when they have doubled."""
+        start = 0 if len(self.leaving) >= 2 * self._kept else self._examined
+        new, self.leaving, live_ids = self.leaving[start:], self.leaving[:start], None
+        while new:
+            snapshot, path = new.pop()
+            if not snapshot.is_held(also_in):
+                disown(snapshot.objects())
+                continue
+            live_ids = ids_in(live) if live_ids is None else live_ids
+            if (snapshot := snapshot.without(live_ids)).objects():
+                self.leaving.append((snapshot, path))
+        self._examined = len(self.leaving)
+        if not start:
+            self._kept = max(FEW, self._examined)
+
+    def watch_leaving(self, live_ids: set[int]) -> None:
+        """The transaction has ended."""
+        leaving, self.leaving, self._examined = self.leaving, [], 0
+        self.add(((one.as_now(live_ids), path) for one, path in leaving), Why.REMOVED)

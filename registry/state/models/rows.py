@@ -1,7 +1,7 @@
 """The rows of a `Table`: those in memory, laid over those that are stored. It only reads the stored ones."""
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from enum import Enum
 from heapq import merge
 from itertools import filterfalse
@@ -31,6 +31,7 @@ class Source(Protocol):
     """The stored rows of a table, by their encoded keys."""
 
     is_live: bool  # it belongs to a field of a state
+    path: str
 
     def stored(self) -> Collection[bytes]: ...
 
@@ -52,6 +53,7 @@ class Source(Protocol):
 
 class _NothingStored:
     is_live = False
+    path = "self.state"
 
     def stored(self) -> Sequence[bytes]:
         return ()
@@ -98,15 +100,11 @@ class Rows:
         "_unchecked",
         "deleted",
         "touched",
-        "watcher",
     )
 
     def __init__(self, source: Source | None = None, lock: "RLock | None" = None) -> None:
         self._lock = lock or RLock()
         self._source: Source = source or _NothingStored()
-        self.watcher: Callable[[Rows, bool], None] | None = (
-            None  # told of each write, and whether it is a `put`
-        )
         self.start_from({})
 
     def start_from(self, touched: dict[bytes, Any]) -> None:
@@ -122,6 +120,9 @@ class Rows:
 
     def is_connected(self) -> bool:
         return self._source.is_live
+
+    def path(self) -> str:
+        return self._source.path
 
     def read_from(self, source: Source, lock: "RLock") -> None:
         """Unless the new source has the same rows, `start_from` or `replace_stored` has to follow."""
@@ -153,27 +154,18 @@ class Rows:
     def version(self) -> Version:
         return Version(self.touched.copy(), self.deleted.copy(), self._added.copy())
 
-    def changed_since(self, version: Version, free: Collection[int]) -> bool:
-        """Whether rows were assigned or deleted, or were loaded and changed. The objects with the ids in `free` may change."""
+    def changed_since(self, version: Version) -> bool:
+        """Whether rows were assigned or deleted, or were loaded and changed."""
 
         def is_same(encoded: bytes, row: object) -> bool:
             if encoded in version.touched and row is version.touched[encoded]:
                 return True
             read = self._source.snapshot_of(encoded)
-            return read is not None and row is read.value and not read.changed_apart_from(free)
+            return read is not None and row is read.value and read.is_intact()
 
         with self._lock:
             same_keys = self.deleted == version.deleted and self._added.keys() == version.added.keys()
             return not (same_keys and all(is_same(*one) for one in self.touched.items()))
-
-    def return_to(self, version: Version) -> None:
-        """For a table that has left its state. Rows that were loaded since will be loaded again, and removed ones stay removed."""
-        with self._lock:
-            kept = {key: row for key, row in version.touched.items() if self._has(key)}
-            deleted = self.deleted | version.deleted
-            self.start_from(kept)
-            self.deleted = deleted
-            self._added = {encoded: key for encoded, key in version.added.items() if encoded in kept}
 
     def trim(self) -> None:
         """Drop the rows that are not needed. It waits until the rows have doubled, so that kept ones are seldom examined."""
@@ -194,11 +186,6 @@ class Rows:
     def has(self, key: object) -> bool:
         return self._has(encode_key(key))
 
-    def has_as_of_now(self) -> Callable[[object], bool]:
-        """Returns a `has` that ignores later changes."""
-        keys = {*self._source.stored(), *self._added}.difference(self.deleted)
-        return lambda key: encode_key(key) in keys
-
     def get(self, key: object) -> Any:
         encoded = encode_key(key)
         with self._lock:
@@ -213,8 +200,6 @@ class Rows:
             return self.touched[encoded]
 
     def put(self, key: object, row: object) -> None:
-        if self.watcher is not None:
-            self.watcher(self, True)
         encoded = encode_key(key)
         with self._lock:
             if encoded in self.deleted:
@@ -227,8 +212,6 @@ class Rows:
             self.touched[encoded] = row
 
     def delete(self, key: object) -> None:
-        if self.watcher is not None:
-            self.watcher(self, False)
         encoded = encode_key(key)
         if not self._has(encoded):
             raise KeyError(key)
@@ -242,8 +225,6 @@ class Rows:
             del self._added_order[bisect_left(self._added_order, position(encoded), key=position)]
 
     def clear(self) -> None:
-        if self.watcher is not None:
-            self.watcher(self, False)
         self.start_from({})
         self.deleted = dict.fromkeys(self._source.stored())
 

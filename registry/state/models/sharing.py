@@ -63,7 +63,6 @@ class Separation:
         self._homes = homes
         self._unknown = unknown
         self._seen: dict[int, object] = {}
-        self.copies: list[tuple[object, object]] = []  # each object without a home, and a copy
 
     def own(self, value: Any, place: Place) -> Any:
         """The value, or a copy, in which no object belongs to another place."""
@@ -77,8 +76,6 @@ class Separation:
         else:
             if id(value) in self._seen or self._homes.get(id(value), place) != place:
                 new = copy(value)
-                if self._homes.get(id(value), place) is None:
-                    self.copies.append((value, new))
             self._seen[id(new)] = new
             for at, own in copies:
                 if shape:

@@ -13,6 +13,7 @@ from itertools import accumulate, chain, compress, count, islice, repeat
 from operator import is_, is_not, methodcaller
 from typing import Any
 
+from .owners import OWNED
 from .records import ATOMS, attributes, reset, set_given, shape_of
 
 Assignment = tuple[
@@ -30,7 +31,6 @@ class Snapshot:
     """A value, and each object in it that is mutable or contains a mutable one. `Flattener` fills the lists."""
 
     __slots__ = (
-        "__weakref__",
         "_given",
         "_names",
         "_sizes",
@@ -39,7 +39,6 @@ class Snapshot:
         "dicts",
         "members",
         "opaque",
-        "owner",
         "records",
         "sequences",
         "slotted",
@@ -48,7 +47,6 @@ class Snapshot:
 
     def __init__(self, value: object) -> None:
         self.value: Any = value
-        self.owner: object = None  # see `templates.mark_watched`
         self.sequences: list[Any] = []
         self.dicts: list[Any] = []
         self.records: list[Any] = []
@@ -86,8 +84,10 @@ class Snapshot:
 
     def without(self, ids: set[int]) -> "Snapshot":
         """If it has any of these objects, a snapshot of the others as they are now."""
-        if ids.isdisjoint(map(id, self.objects())):
-            return self
+        return self if ids.isdisjoint(map(id, self.objects())) else self.as_now(ids)
+
+    def as_now(self, ids: Container[int]) -> "Snapshot":
+        """A new snapshot of its objects, apart from those with these ids."""
         new = Snapshot(None if id(self.value) in ids else self.value)
         for kind in _KINDS:
             setattr(new, kind, [one for one in getattr(self, kind) if id(one) not in ids])
@@ -122,17 +122,15 @@ class Snapshot:
         """Whether an object has changed whose id is not in `free`."""
         return not self.is_intact() and (not free or bool(self.changed_ids().difference(free)))
 
-    def changed_ids(self, *, removals: bool = True) -> set[int]:
-        """Those of the objects whose members have changed. Without `removals`, one that has only lost members does not count."""
+    def changed_ids(self) -> set[int]:
+        """Those of the objects whose members have changed."""
         owners, members = (
             [*self.sequences, *(self.dicts + self.slotted) * 2, *self.records],
             iter(self.members),
         )
         changed = set()
         for owner, group, size in zip(owners, self._groups(), self._sizes, strict=True):
-            now = list(map(id, group))
-            before = list(map(id, islice(members, size)))
-            if now != before and (removals or len(now) >= size or not set(now).issubset(before)):
+            if list(map(id, group)) != list(map(id, islice(members, size))):
                 changed.add(id(owner))
         return changed
 
@@ -189,30 +187,17 @@ class Snapshot:
         self.take()  # a set may now have another order
         return True
 
-    def give_up(self) -> None:
-        """Restore the objects, and watch them no longer. If they had changed, it is not intact until the next `restore`."""
-        had_changed = self.restore()
-        for kind in _KINDS:
-            setattr(self, kind, [])
-        self._names, self._given = [], ()
-        self.sequences.append(stand_in := list[None]())
-        self.take()
-        if had_changed:
-            stand_in.append(None)
-
     def is_held(
         self,
         also_in: Container[int],
         also_value: int = 0,
         apart_from: "Snapshot | None" = None,
         beside: "Collection[Snapshot]" = (),
-        discount: Counter[int] | None = None,
     ) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
-        The library's only references must be this snapshot, one for each object whose id is `also_in`, and `also_value` to the value.
+        The library's only references must be this snapshot, one for each object whose id is `also_in` or in `OWNED`, and `also_value` to the value.
         The objects of the snapshot `apart_from` do not count. The snapshots `beside` count as parts of this one.
-        `discount` has further references of the library, by id.
         """
         whole = self._joined(beside) if beside else self
         objects = whole.objects()
@@ -224,8 +209,7 @@ class Snapshot:
         ignored = () if apart_from is None else ids_in([apart_from])
         for index, key in enumerate(list(map(id, objects))):
             own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
-            if discount:
-                own += discount[key]
+            own += key in OWNED
             if key not in ignored and sys.getrefcount(objects[index]) > own + 1:  # and the argument
                 return True
         for record in chain(whole.records, whole.slotted):

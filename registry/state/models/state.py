@@ -4,7 +4,9 @@ It only reads the parts. Its caller applies what `changes` returns, or calls `fo
 the changes back, and `end` after each transaction.
 
 * After `changes`, the instance equals what a load would return. After `end`, no two places share an object.
-* A reference count only spares work whose result the program could not see, or proves that an object cannot be assigned again.
+* A write is saved, or its transaction fails. `outdated.py` watches what has left the state, and a replaced table is read-only.
+* No two objects share a mutable value. An assigned instance is copied, and `owners.py` refuses the rest.
+* A reference count only spares work whose result the program could not see.
 * A field or a row that the program has not changed is never written again, unless a default factory has added to it.
 * The first change also stores the defaults of all other fields, so a later default applies only to new objects.
 * The instance and the objects in it keep their identity, also through `forget`. So a reference that the program keeps stays valid.
@@ -12,30 +14,29 @@ the changes back, and `end` after each transaction.
 """
 
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
 from enum import Enum
-from functools import partial
-from threading import RLock
-from typing import Any, NamedTuple, Protocol
+from itertools import islice
+from threading import RLock, get_ident
+from typing import Any, NamedTuple
 
 from quorate.core import Codec, DecodeError, QuorateError
-from quorate.core.runtime.safe_logger import NOTICE
 from quorate.core.values.changed_fields import maybe_renamed
 from quorate.registry.state.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
-from .former import REPLACED, Former, Warn
 from .guard import Guard
 from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
 from .originals import Originals, Row
-from .outdated import Outdated
-from .records import assign, given_in, reset, set_given
-from .remembered import REMEMBERED
+from .outdated import CURE, Outdated, Why
+from .owners import SHARED, Owner, disown
+from .reach import mutable_parts, mutables_in, private_copy, rows_in_memory
+from .records import ATOMS, assign, given_in, reset, set_given
 from .round_trip import RoundTrip
 from .rows import Rows
 from .schema import Schema
@@ -44,7 +45,6 @@ from .snapshot import Snapshot, ids_in
 from .stored_table import StoredTable
 from .table import Table
 from .table_field import Assignments, TableField, TableFields
-from .templates import Admission, Template, dismiss_visitors, is_in_use, mark_visitors, mark_watched
 from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
@@ -53,34 +53,12 @@ LARGE = 2000  # `Snapshot.members`, from which a field should be a `Table`: some
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
 STATE = "self.state"
-KEPT_TEMPLATE = (
-    "has assigned an instance to self.state, and keeps it or a part of it, which therefore keeps the changes. "
-    "If it comes from a template, assign copy.deepcopy(template) [advice]"
-)
-CHANGED_TEMPLATE = (
-    "has changed a value that came into self.state from a variable or constant. That value keeps the changes. They are in "
-    "a later copy of it, and come back if this object assigns it again. If it is a template, assign copy.deepcopy(template) [advice]"
-)
-FORMER_VALUES = (
-    "has assigned a value to self.state that another object had assigned and changed. The state starts without those changes. "
-    "To include them, assign a deep copy here. If it is a template, assign copy.deepcopy(template) everywhere [notice]"
-)
-EDITED_TEMPLATE = (
-    "has put a value into self.state that was changed later, outside its transactions. The state has a copy, so that change "
-    "is not saved. If that is intended, assign copy.deepcopy(value) [advice]"
-)
+MANY_OUTDATED = 200
+READ_ONLY = f"it is a table that was replaced, and is read-only since then. {CURE}"
 _OWN_UNSET = row_part(UNSET, b"")
 
-
-class Holder(Protocol):
-    """The object whose attributes and helpers may refer to the state."""
-
-    def keeps(self, ids: set[int]) -> bool:
-        """Whether it refers to one of these objects, apart from the templates that it had before their assignment."""
-        ...
-
-    def follow(self, copies: Sequence[tuple[object, object]], inner: set[int]) -> None:
-        """The state has replaced these objects by copies. It alone referred to the `inner` ones when they were assigned."""
+UNSEEN: "dict[ModelState, int]" = {}
+"""The states that open transactions have used since `take_unsaved`, with their threads."""
 
 
 @dataclass(slots=True)
@@ -112,7 +90,6 @@ class _Mark(NamedTuple):
     """The objects of a state at a point to which an undo may return."""
 
     instance: Any
-    is_assigned: bool
     fields: dict[str, _Field]
     tables: Assignments
     number: int  # in `Originals`
@@ -125,7 +102,7 @@ class _Mark(NamedTuple):
 class ModelState:
     """The instance of a model over the parts of one object. `warn` gets a sentence without its subject, which is that object.
 
-    `owner` stands for the object, and is equal after its restart.
+    An instance without an `owner` is only for reading.
     """
 
     def __init__(
@@ -133,11 +110,10 @@ class ModelState:
         schema: Schema,
         parts: Readable,
         codec: Codec,
-        warn: Warn,
-        writes: Callable[[], bool] = lambda: True,
-        owner: object = None,
+        warn: Callable[[str], None],
+        owner: Owner | None = None,
     ) -> None:
-        self._owner = owner or object()
+        self._owner = owner
         self._schema = schema
         self._parts = parts
         self._warn = warn
@@ -150,17 +126,10 @@ class ModelState:
         self._is_complete = False  # see `_complete`
         self._fields: dict[str, _Field] = {}
         self._given: _Given | None = None  # only a pydantic model has it
-        self._outdated = Outdated()
-        self._tables = TableFields(schema.shape, self._lock, self._outdated, warn)
-        self.former = Former(warn, writes)
-        self._templates: list[Template] = []  # of the open transaction
-        # The templates that were copied immediately. They are in `_outdated` until the transaction ends.
-        self._copied: tuple[Snapshot, ...] = ()
-        # What assignments have taken out of `_outdated` since the last commit.
-        self._returned: tuple[tuple[Snapshot, str], ...] = ()
+        self.outdated = Outdated(owner)
+        self._tables = TableFields(schema.shape, self._lock, self.outdated, owner, self)
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
-        self._is_assigned = False  # the open transaction has assigned the instance
         self._replaced: object = None  # the instance of the last `changes`, if there is another one now
         self._homes: Homes = {}
         self._marks: dict[object, _Mark] = {}  # by open block; None: at the last commit
@@ -181,11 +150,6 @@ class ModelState:
     def shows(self, instance: object) -> bool:
         return instance is self._instance
 
-    def roots(self) -> dict[str, object]:
-        """The tables by their fields, and the instance by an empty name."""
-        tables = {name: one.table for name, one in self._tables.items()}
-        return {} if self._instance is None else {"": self._instance, **tables}
-
     def is_held(self) -> bool:
         """Whether the program refers to the instance or to one of its tables."""
         # The library's references are the argument and this object; for a table, also the instance.
@@ -193,18 +157,20 @@ class ModelState:
             sys.getrefcount(one.table) > 3 for one in self._tables.values()
         )
 
-    def has_table(self, table: object) -> bool:
-        """Whether a field has it now, even if that is not committed."""
-        return any(getattr(self._instance, name, None) is table for name in self._tables)
+    def require_table(self, table: Table[Any, Any]) -> None:
+        """See `Keeper`."""
+        for name in self._tables:
+            if getattr(self._instance, name, None) is table:
+                return
+        raise Unstorable(READ_ONLY).at(table._quorate_rows.path())
 
-    def watch_writes(self, name: str) -> None:
-        """For a table that a helper keeps. `Former` learns of a replacement only at the next commit, which is too late."""
-        self._tables[name].rows.watcher = partial(self._on_write, name)
-
-    def _on_write(self, name: str, _rows: Rows, _puts: bool) -> None:
-        table, _, source = self._tables[name]
-        if not self.has_table(table):
-            self._warn(REPLACED.format(source.path) + NOTICE, loss=True)
+    def row_read(self, table: Table[Any, Any], row: object) -> None:
+        """See `Keeper`. The rows of a replaced table must not change either, unless they are put into the state."""
+        for name in self._tables:
+            if getattr(self._instance, name, None) is table:
+                return
+        with self._lock:
+            self.outdated.add([(mutable_parts([row]), table._quorate_rows.path())], Why.REMOVED)
 
     def refresh(self) -> None:
         """Bring an unchanged instance up to date with the parts. Raises what `instance` raises."""
@@ -213,78 +179,108 @@ class ModelState:
             self._release()
             self._load()
 
-    def replace(self, new: object, *, is_temporary: bool = False) -> None:
-        """Go on with another instance. The former one keeps its values."""
+    def replace(self, new: object) -> None:
+        """Go on with a copy of another instance. That one and the former one keep their values, and must not change."""
         model, shape = self._schema.model, self._schema.shape
         if type(new) is not model:
             raise TypeError(f"{STATE} must be a {model.__qualname__}, not a {type(new).__qualname__}")
         try:
-            value_ids = set(map(id, checked_fields(new, shape).values()))
+            checked_fields(new, shape)
         except Unstorable as error:
             raise error.at(STATE) from None
         if new is self.instance():
             return
-        if not self.former.is_recent(new):
-            new = self._admit(new, is_temporary=is_temporary)
-        if sys.getrefcount(self._instance) == 2:  # only an undo can reach it, so its tables may go
-            for name in self._tables:
-                assign(self._instance, shape, name, None)
-        elif not self._is_assigned:
-            self.former.add_instance(self._instance, STATE, value_ids)
-        self.mark()
-        self._replaced = self._instance if self._replaced is None else self._replaced
-        self._instance, self._is_assigned = new, True
+        with self._lock:
+            self.take_unsaved()
+            if not self.outdated.has_removed(new):
+                new = self._copy_in(new)
+            is_held = sys.getrefcount(self._instance) > 2
+            if not is_held:  # only an undo can reach it, so its tables may go
+                for name in self._tables:
+                    assign(self._instance, shape, name, None)
+            self.mark()
+            former, self._instance = self._instance, new
+            self._replaced = former if self._replaced is None else self._replaced
+            live = self._ids_in_state()
+            self.outdated.readmit(live)
+            snapshot = mutable_parts([former], live)
+            if is_held:
+                snapshot.value = former
+            self.outdated.add([(snapshot, STATE)], Why.REMOVED)
 
-    def _admit(self, new: object, *, is_temporary: bool) -> object:
-        """The assigned instance, or a copy if it is known to be a template."""
-        if id(new) not in REMEMBERED:
-            self._wrap_large_dicts(new)
-        live = self._saved_ids()
-        admission = Admission(self._owner, self._templates, live)
-        try:
-            own = admission.unshared(new)
-        except Unstorable as error:
-            raise error.at(STATE) from None
-        if admission.omits_changes:
-            self._warn(FORMER_VALUES, loss=True)
-        if own is new:
-            if admission.has_own_parts:
-                dismiss_visitors(Guard([new]).ids)
-            self._templates.append(Template(new, live, MANY_ROWS, self._owner))
-            if admission.has_own_parts:
-                self._stop_watching(self.template_ids())
-            if is_temporary:
-                self._templates[-1].release()
-            return own
-        self._templates.append(Template(own, live, MANY_ROWS, self._owner))
-        self._templates[-1].abandon()
-        if not is_in_use(new):
-            before = set(self._outdated)
-            whole = Guard([new]).snapshot
-            in_use = set(map(id, filter(is_in_use, whole.objects())))
-            self._outdated.add([(whole.without(in_use), STATE)], self._snapshots())
-            self._copied += tuple(one for one in self._outdated if one not in before)
-            mark_visitors(self._copied)
-        return own
-
-    def _stop_watching(self, ids: set[int]) -> None:
-        taken = self._outdated.take_out(ids)
-        self._returned += tuple(taken)
-        mark_watched(self._outdated, ids_in(one for one, _ in taken), self._owner)
-
-    def accept_edits(self) -> None:
-        """Between transactions, the program may edit what it has assigned."""
-        if self._outdated and self._outdated.accept_edits():
-            self._warn(EDITED_TEMPLATE, loss=True)
-
-    def _wrap_large_dicts(self, new: object) -> None:
+    def _copy_in(self, given: object) -> object:
+        """It keeps what is in the state already, as after `dataclasses.replace(self.state, ...)`."""
+        assert self._owner is not None
+        live = self._ids_in_state()
+        snapshot = mutable_parts([given], live)
+        self._look_at_others()
+        tables = {id(getattr(given, name)) for name in self._tables}
+        if not self._owner.may_take((ids_in([snapshot]) | tables) - live):
+            raise Unstorable(SHARED).at(STATE)
+        new = private_copy(copy(given), self._unknown, live)  # also of a frozen one, which a load assigns to
+        self.outdated.add([(snapshot, STATE)], Why.COPIED)
         for name in self._tables:
-            if type(rows := getattr(new, name)) is dict and len(rows) > MANY_ROWS:
-                self._tables.wrap(new, rows)
+            if type(table := getattr(new, name)) is dict and id(table) not in live:
+                self._tables.wrap(new, table)
+            if type(table := getattr(new, name)) is Table and id(table) not in live:
+                self._tables.keep(table)
+        return new
 
-    def template_ids(self) -> set[int]:
-        """Those of the parts of the last assigned instance that the program could assign again."""
-        return set(self._templates[-1].ids()) if self._templates else set()
+    def _ids_in_state(self) -> set[int]:
+        """Those of the objects whose changes the next commit would save."""
+        tables = [getattr(self._instance, name, None) for name in self._tables]
+        rows = [row for table in tables if type(table) is Table for row in rows_in_memory(table)]
+        return {id(self._instance), *map(id, tables), *ids_in([mutable_parts([self._instance, *rows])])}
+
+    def take_unsaved(self) -> None:
+        """Become the owner of what the open transaction has put into the state so far.
+
+        Other objects ask for that before they commit. A long loop would then take quadratic time, so only its last rows count.
+        """
+        with self._lock:
+            for snapshot, path in self._unsaved(ROWS_AT_ONCE):
+                self._take(snapshot, None, path)
+            self.outdated.contest()
+        UNSEEN.pop(self, None)
+
+    def _unsaved(self, most_rows: int | None = None) -> Iterator[tuple[Snapshot, str]]:
+        """The objects that have come to their places since the last `changes`."""
+        for name, field in self._fields.items():
+            if not field.snapshot.matches(value := getattr(self._instance, name, None)):
+                yield mutable_parts([value], ids_in([field.snapshot])), f"{STATE}.{name}"
+        for name, (table, rows, source) in self._tables.items():
+            if (new := getattr(self._instance, name, None)) is not table:
+                if type(new) is Table:
+                    self._tables.take(new, name)
+                yield mutable_parts([new, *(rows_in_memory(new) if type(new) is Table else ())]), source.path
+            for key, value in list(islice(reversed(rows.touched.items()), most_rows)):
+                if (row := source.known.get(key)) is None or not row.snapshot.matches(value):
+                    yield mutable_parts([value], ids_in([row.snapshot] if row else [])), source.path
+
+    def _take(self, new: Snapshot, old: Snapshot | None, path: str) -> None:
+        """A place has changed from one snapshot to the other."""
+        if self._owner is not None and (values := mutables_in(new, ids_in([old]) if old else ())):
+            self._owner.take(values, path)
+
+    def _leave(self, old: Snapshot, new: Snapshot | None, path: str) -> None:
+        """A place has changed from one snapshot to the other."""
+        if self._owner is None or not (objects := old.objects()):
+            return
+        staying = ids_in([new] if new else [])
+        if not staying.issuperset(map(id, objects)):
+            self.outdated.leaving.append((old.without(staying), path))
+
+    def _look_at_others(self) -> None:
+        """A transaction that waits has not told anybody yet of the constants that it has assigned and changed."""
+        for other, thread in list(UNSEEN.items()):
+            if other is not self and thread == get_ident():
+                with suppress(RuntimeError):  # a thread of its message is changing it
+                    other.take_unsaved()
+
+    def _require_unshared(self) -> None:
+        self._look_at_others()
+        if self._owner is not None and self._owner.shared_at is not None:
+            raise Unstorable(SHARED).at(self._owner.shared_at)
 
     def changed(self) -> bool:
         """Whether the program has changed anything since the last `changes` or `forget`."""
@@ -298,22 +294,23 @@ class ModelState:
             for name, one in self._tables.items():
                 if values[name] is not self._tables.shown(name) or self._rows_differ(one):
                     return True
-            return not all(map(Snapshot.is_intact, self._outdated))
+            return bool(self.outdated and self.outdated.changed(Why.COPIED))
         except Unstorable, QuorateError:
             return True
 
     def changes(self) -> Changes:
         """The parts to write; None deletes one. After `EncodeError` or `TooLarge`, call `forget`."""
-        if self.former:
-            self.former.check(self._instance, self.live_ids())
+        if self.outdated:
+            with self._lock:
+                if self.outdated.changed():
+                    self._require_unshared()
+                    self.outdated.check(self._ids_in_state())
         if not self._current:
             if not self.changed():
                 return {}
             self._load()
         with self._lock:
             try:
-                if self._outdated:
-                    self._outdated.check()
                 changes = self._commit()
             except Unstorable as error:
                 raise error.at(STATE) from error.__cause__
@@ -339,7 +336,7 @@ class ModelState:
                 yield from ({} for _ in self._tables.convert(self._instance, name, ROWS_AT_ONCE))
             with self._lock:
                 self._adopt_tables()
-                self._outdated.trim(self._unknown.by_id)
+                self.outdated.trim(self._unknown.by_id)
             yield {}
         for name, table in list(self._tables.items()):
             keys = [*table.rows.touched, *table.rows.deleted]
@@ -366,12 +363,13 @@ class ModelState:
             for start in range(0, len(keys), ROWS_AT_ONCE):
                 with self._lock:
                     for key in keys[start : start + ROWS_AT_ONCE]:
-                        rows.touched.pop(key, None)
+                        self._undo_row(rows.touched.pop(key, None), source.known.get(key), source.path)
                         rows.mark_stored(key)
                         if (row := source.exchange(key, None)) is not None:
                             row.snapshot.restore()
                             if source.is_held(key, row):
                                 source.known[key], rows.touched[key] = row, row.snapshot.value
+                    self.outdated.trim_leaving(self._unknown.by_id, ())
                 yield
         for originals in list(self._originals.values()):
             for count, (name, key) in enumerate(list(originals), 1):
@@ -380,6 +378,15 @@ class ModelState:
                     del originals[name, key]
                 if count % ROWS_AT_ONCE == 0:
                     yield
+
+    def _undo_row(self, value: object, row: Row | None, path: str) -> None:
+        if row is None or not row.snapshot.matches(value):
+            self._undo(mutable_parts([value], ids_in([row.snapshot] if row else [])), path)
+
+    def _undo(self, unsaved: Snapshot, path: str) -> None:
+        """A constant keeps the changes of a transaction that fails."""
+        self._take(unsaved, None, path)
+        self._leave(unsaved, None, path)
 
     def forget(self, block: object = None) -> None:
         """Undo the changes since the mark of a block, or since the last commit. Call it before the parts are undone.
@@ -390,16 +397,19 @@ class ModelState:
         if self._instance is None:
             return
         with self._lock:
-            if self.former:
-                self.former.undo(self.live_ids())
-            for snapshot in (*self._outdated, *self._snapshots()):
+            for snapshot, path in self._unsaved():
+                self._undo(snapshot, path)
+            if self._owner is not None:
+                self._look_at_others()  # this may undo their writes too
+            self.outdated.contest()
+            self.outdated.restore()
+            for snapshot in self._snapshots():
                 snapshot.restore()
+            if block is None and self._owner is not None:
+                self._owner.shared_at = None
             if self._marks:
                 self._return_to(self._marks.get(block) or self._marks[None])
                 if block is None or block not in self._marks:
-                    for snapshot, _ in reversed(self._returned):
-                        snapshot.restore()
-                    self._outdated.add(self._returned, self._snapshots())
                     self.committed()
                 self.unmark(block)
             for field in self._fields.values():
@@ -420,21 +430,24 @@ class ModelState:
         It also covers what the open transaction has taken out of the state, because that may be put back.
         """
         with self._lock:
-            objects = [
-                one for snapshot in (*self._outdated, *self._snapshots()) for one in snapshot.objects()
-            ]
+            objects = [one for snapshot in (*self.outdated, *self._snapshots()) for one in snapshot.objects()]
             instance, tables = self._instance, [one.table for one in self._tables.values()]
             guard = Guard([instance, self._replaced, *objects, *tables])
         return lambda: instance is not self._instance or guard.changed()
 
     # The course of a transaction
 
+    def begin(self) -> bool:
+        """Returns whether the program has changed a value since the last transaction, of which the state has a copy."""
+        assert self._owner is not None
+        self._owner.shared_at = None
+        return bool(self.outdated) and Why.COPIED in self.outdated.accept_edits()
+
     def mark(self, block: object = None) -> None:
         """Let `forget` return to the objects as of the last `changes`. The mark of a block needs the one without a block first."""
         if block not in self._marks:
             self._marks[block] = _Mark(
                 self._instance,
-                self._is_assigned,
                 {name: replace(one, snapshot=one.snapshot.copy()) for name, one in self._fields.items()},
                 self._tables.assignments(),
                 self._originals.mark(),
@@ -451,80 +464,42 @@ class ModelState:
     def committed(self) -> None:
         if self._marks:
             self._marks = {}
-            self._returned = ()
             self._originals.clear()
             for one in self._tables.values():
                 one.source.pinned.clear()
 
-    def end(self, holder: Holder | None = None) -> None:
-        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others."""
-        if REMEMBERED:
-            REMEMBERED.trim()
+    def end(self) -> None:
+        """Make the state independent, as a load would: of the tables that were assigned, and each place of the others."""
+        UNSEEN.pop(self, None)
         if self._marks:
             self.committed()
-        if self.former:
-            self.former.ended(self.live_ids())
-        for snapshot in self._copied:
-            self._outdated.pop(snapshot, None)
-        self._copied = ()
-        if not (self._is_assigned or self._homes or self._tables.assigned or self._templates):
+        if not (self._homes or self._tables.assigned or self.outdated.leaving or self.outdated):
             return
-        copies: list[tuple[object, object]] = []
         with self._lock:
-            templates, self._templates = self._templates, []
-            for template in templates:
-                template.release_unused(id(self._instance))
-                if (
-                    template.root in template.inner
-                    and holder is not None
-                    and holder.keeps(set(template.ids()))
-                ):
-                    template.abandon()
-                    self._warn(KEPT_TEMPLATE, loss=True)
-            parts = {key for one in templates for key in one.parts}
-            if self._is_assigned and sys.getrefcount(self._instance) > 2:  # other objects may assign it too
-                self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
-                copies.append((self._instance, copy(self._instance)))
-                self._instance = copies[0][1]
-            self._is_assigned = False
-            tables = self._tables.end(self._instance)  # first, so that they keep the original rows
-            copies += tables
-            for template in templates:
-                template.end_logs()
-                added = template.added_ids({id(one.table) for one in self._tables.values()})
-                if holder is None or not holder.keeps(added):
-                    parts |= added
-            inner = {key for one in templates for key in one.inner}
-            rows = self._tables.take_new_ids()
-            has_constant = any(id(table) not in inner for table, _ in tables)
-            if has_constant or holder is None or not holder.keeps(rows - parts):
-                parts |= rows
-            self._homes = self._homes | dict.fromkeys(parts)
+            self._tables.end(self._instance)  # first, so that they keep the original rows
+            self._homes = self._homes | dict.fromkeys(self._tables.take_new_ids())
             if self._homes:
-                copies += [pair for pair in self._separate() if id(pair[0]) in parts]
-                self._release()
-            if holder is not None:
-                holder.follow(copies, inner)
-            for template in templates:
-                if template.parts:
-                    self._remember(template, parts)
+                self._separate()
+            self.outdated.readmit(self._saved_ids())
+            self.outdated.watch_leaving(self._saved_ids())
             self._release()
-
-    def _remember(self, template: Template, copied: set[int]) -> None:
-        if template.remember(self._saved_ids()):
-            self._warn(CHANGED_TEMPLATE, loss=True)
-        mark_watched(self._outdated, copied.union(template.parts), self._owner)
-
-    def live_ids(self) -> set[int]:
-        """Those of the objects whose change is either saved or refused."""
-        return self._saved_ids() | ids_in(self._outdated)
+        if len(self.outdated) >= MANY_OUTDATED:
+            self._unknown.warn_once(
+                Outdated,
+                f"keeps {len(self.outdated):,} values that have left its state. Each message compares them, which is slow. "
+                "Keep copies instead",
+            )
 
     def _saved_ids(self) -> set[int]:
         tables = [one.table for one in self._tables.values()]
         return {id(self._instance), *map(id, tables), *ids_in(self._snapshots())}
 
     def _return_to(self, mark: _Mark) -> None:
-        self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
+        if self._instance is not mark.instance:
+            self._leave(Snapshot.of_record(self._instance), None, STATE)
+        for name, field in self._fields.items():
+            self._leave(field.snapshot, mark.fields[name].snapshot, f"{STATE}.{name}")
+        self._instance, self._homes = mark.instance, mark.homes
         self._fields, self._is_complete, self._consumed = mark.fields, mark.is_complete, mark.consumed
         self._given = mark.given
         self._tables.restore(mark.tables)
@@ -533,12 +508,12 @@ class ModelState:
             source = self._tables[name].source
             if (later := source.exchange(key, row)) is not None:
                 undone.append((later.snapshot, source.path_of(key)))
-        self._outdated.readmit(ids_in(self._snapshots()))
+        self.outdated.readmit(self._saved_ids())
         for snapshot in self._snapshots():
             snapshot.restore()
-        self._outdated.add(undone, self._snapshots())
+        self.outdated.add(undone, Why.COPIED, self._snapshots())
 
-    def _separate(self) -> list[tuple[object, object]]:
+    def _separate(self) -> None:
         homes, self._homes = self._homes, {}
         separation, former = Separation(homes, self._unknown), []
         for (name, key), one in self._places().items():
@@ -549,8 +524,7 @@ class ModelState:
                 if isinstance(one, _Field):
                     one.draft = None
                     assign(self._instance, self._schema.shape, name, one.snapshot.value)
-        self._outdated.add(former, self._snapshots())
-        return separation.copies
+        self.outdated.add(former, Why.COPIED, self._snapshots())
 
     def _places(self) -> dict[Place, _Field | Row]:
         places: dict[Place, _Field | Row] = {(name, None): one for name, one in self._fields.items()}
@@ -578,8 +552,8 @@ class ModelState:
                 self._load_fields(names, stored)
             except Unstorable as error:
                 raise unreadable(STATE + error.path, error) from error.__cause__
-        if self._outdated:
-            self._outdated.readmit(ids_in(self._snapshots()))
+        if self.outdated:
+            self.outdated.readmit(ids_in(self._snapshots()))
         self._current = True
 
     def _stored_name(self, name: str) -> bytes:
@@ -602,7 +576,9 @@ class ModelState:
                 self._objections.to_stored,
                 self._originals,
             )
-            self._tables[name] = TableField(Table(rows := Rows(source, self._lock)), rows, source)
+            self._tables[name] = TableField(
+                self._tables.new_table(rows := Rows(source, self._lock)), rows, source
+            )
             if self._instance is not None:
                 assign(self._instance, self._schema.shape, name, self._tables[name].table)
         _, rows, source = self._tables[name]
@@ -610,7 +586,7 @@ class ModelState:
         for key, row in list(source.known.items()):
             if row.stored != source.stored().get(key) or row.snapshot.opaque:
                 source.exchange(key, None)
-                self._outdated[row.snapshot] = source.path_of(key)
+                self.outdated.add([(row.snapshot, source.path_of(key))], Why.COPIED)
                 if key in rows.touched and rows.touched[key] is row.snapshot.value:
                     del rows.touched[key]
 
@@ -647,6 +623,7 @@ class ModelState:
         for name, own in stored.items():
             with Unstorable.below(f".{name}"):
                 fields[name] = self._loaded_field(name, names[name], getattr(loaded, name), data, own)
+            assign(loaded, schema.shape, name, fields[name].snapshot.value)
         if self._instance is None:
             self._instance = loaded
         if schema.shape.is_model:
@@ -656,7 +633,7 @@ class ModelState:
             set_given(self._instance, given.union(unsaved))
         for name, field in fields.items():
             if (former := self._fields.get(name)) is not None:
-                self._outdated[former.snapshot] = f"{STATE}.{name}"
+                self.outdated.add([(former.snapshot, f"{STATE}.{name}")], Why.COPIED)
                 if getattr(self._instance, name, None) is former.snapshot.value:
                     assign(self._instance, schema.shape, name, field.snapshot.value)
         self._fields.update(fields)
@@ -690,6 +667,8 @@ class ModelState:
     ) -> _Field:
         found = stored_name.decode() in data
         supplied = found and self._unknown.collect(data[stored_name.decode()], value)
+        if supplied or not found:  # a default factory may return a constant
+            value = private_copy(value, self._unknown)
         plain, snapshot = flatten(value, self._unknown)
         field = _Field(stored_name, snapshot, stored, {}, supplied)
         field.encoded = self._encode(name, field, value, plain)
@@ -782,6 +761,13 @@ class ModelState:
             trip = RoundTrip(unchanged, self._plain, self._warn)
             fields = self._checked_fields(names, values, trip)
             checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
+            for name, snapshot, _ in fields:
+                if type(snapshot.value) not in ATOMS:
+                    self._take(snapshot, self._fields[name].snapshot, f"{STATE}.{name}")
+            for one, key, row in checked:
+                if type(row.snapshot.value) not in ATOMS:
+                    self._take(row.snapshot, one.source.snapshot_of(key), one.source.path)
+            self._require_unshared()
             before = census(self._snapshots()) if self._unknown.any else None
             places = None
             if trip.shares or self._homes:
@@ -790,8 +776,8 @@ class ModelState:
                 self._accept_rows(checked, changes)
             for name, snapshot, encoded in fields:
                 field = self._fields[name]
-                if field.snapshot.value is not snapshot.value:
-                    self.former.add_value(field.snapshot, f"{STATE}.{name}")
+                if type(field.snapshot.value) not in ATOMS:
+                    self._leave(field.snapshot, snapshot, f"{STATE}.{name}")
                 field.snapshot, field.draft = snapshot, None
                 field.store(encoded, changes)
                 size_bytes = sum(map(len, field.stored.values()))
@@ -799,13 +785,15 @@ class ModelState:
                     self._warn_of_size(name, size_bytes)
             if places is not None:
                 self._homes = homes_after(self._homes, places, self._snapshots())
-            if self._outdated:
-                self._outdated.readmit(ids_in(self._snapshots()))
+            if self.outdated:
+                self.outdated.readmit(ids_in(self._snapshots()))
             if before is not None:
                 growth = census(self._snapshots())
                 growth.update(early)
                 growth.subtract(before)
                 self._unknown.warn_of_dropped(growth)
+        elif drafts or (self._owner is not None and self._owner.shared_at is not None):
+            self._require_unshared()
         for field, assigned, encoded in drafts:
             field.snapshot.accept(assigned)
             field.store(encoded, changes)
@@ -838,6 +826,8 @@ class ModelState:
             if self._unknown.any:
                 self._early.update(new.snapshot.census if new else ())
                 self._early.subtract(old.snapshot.census if old else ())
+        if new is not None:
+            self._take(new.snapshot, old.snapshot if old else None, source.path)
         rows.mark_stored(key)
         source.exchange(key, None)
         if new is None:
@@ -856,11 +846,12 @@ class ModelState:
             table.source.accept(key, row)
         else:
             del table.rows.touched[key]
+            disown(row.snapshot.objects())
 
     def _accept_rows(self, checked: list[tuple[TableField, bytes, Row]], changes: Changes) -> None:
         for one, key, row in checked:
-            if key in one.source.known and one.source.known[key].snapshot.value is not row.snapshot.value:
-                self.former.add_value(one.source.known[key].snapshot, one.source.path)
+            if (old := one.source.known.get(key)) is not None and type(old.snapshot.value) not in ATOMS:
+                self._leave(old.snapshot, row.snapshot, one.source.path)
             if row.stored != one.source.stored().get(key):
                 changes[row_part(one.source.name, key)] = row.stored
             elif key in one.source.known:
@@ -868,6 +859,8 @@ class ModelState:
             one.source.accept(key, row)
         for one in self._tables.values():
             for key in one.rows.deleted:
+                if (old := one.source.known.get(key)) is not None:
+                    self._leave(old.snapshot, None, one.source.path)
                 one.source.accept(key, None)
 
     def _changed_rows(self, changes: Changes, unchanged: list[Snapshot]) -> list[tuple[TableField, bytes]]:
@@ -891,7 +884,7 @@ class ModelState:
 
     def _adopt_tables(self) -> None:
         self.mark()
-        self._tables.adopt(self._instance, self.former)
+        self._tables.adopt(self._instance)
 
     def _checked_fields(
         self, names: list[str], values: dict[str, Any], trip: RoundTrip
@@ -1007,8 +1000,10 @@ class ModelState:
         self._replaced = None
         if self._objections.known:
             self._objections.known.clear()
-        if self._outdated:  # first, because they may refer to rows
-            self._outdated.trim(self._unknown.by_id)
+        if self.outdated.leaving:  # first, because they may refer to rows
+            self.outdated.trim_leaving(self._unknown.by_id, self._snapshots())
+        if self.outdated:
+            self.outdated.trim(self._unknown.by_id)
         for _, rows, source in self._tables.values():
             if rows.touched or rows.deleted or source.known:
                 rows.touched.clear()

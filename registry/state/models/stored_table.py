@@ -15,6 +15,8 @@ from .flattener import flatten
 from .layout import Layout
 from .lenient import Overrule
 from .originals import Originals, Row, RowPlace
+from .owners import OWNED, disown
+from .reach import private_copy
 from .rows import encode_key
 from .schema import Schema
 from .snapshot import Snapshot
@@ -148,7 +150,8 @@ class StoredTable:
             return row.snapshot.value
         try:
             value = self.validate(plain := self._layout.decode(data), self._overrule)
-            supplied = self._unknown.collect(plain, value)
+            if supplied := self._unknown.collect(plain, value):
+                value = private_copy(value, self._unknown)  # a default factory may return a constant
             self.known[encoded] = Row(flatten(value, self._unknown)[1], data, supplied)
         except (Unstorable, DecodeError) as error:
             raise unreadable(self.path_of(encoded) + getattr(error, "path", ""), error) from error.__cause__
@@ -186,7 +189,12 @@ class StoredTable:
 
     def keep_held(self) -> dict[bytes, Any]:
         """Drop the rows that the program has no reference to, and return the others."""
-        self.known = {key: row for key, row in self.known.items() if self.is_held(key, row)}
+        known, self.known = self.known, {}
+        for key, row in known.items():
+            if self.is_held(key, row):
+                self.known[key] = row
+            elif id(row.snapshot.value) in OWNED:
+                disown(row.snapshot.objects())
         self.count_step()
         return {key: row.snapshot.value for key, row in self.known.items()}
 

@@ -2,24 +2,25 @@
 
 A field keeps its `StoredTable`. At a commit, the assigned table is connected to that, and the former table goes on with a copy of
 the encoded rows. So both keep their contents, and the rows of the former one are not decoded.
+
+A table that the program has made may be a constant. So when the transaction ends, the field goes on with a copy.
 """
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from functools import partial
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from threading import RLock
 from typing import Any, NamedTuple
 from weakref import ref
 
 from .assigned import AssignedRows
-from .former import Former
-from .outdated import Outdated
+from .outdated import Outdated, Why
+from .owners import OWNED, Owner, disown
 from .records import Shape, assign
 from .rows import Rows
 from .snapshot import Snapshot, ids_in
 from .stored_table import StoredTable
-from .table import Table
+from .table import Keeper, Table
 from .unstorable import Unstorable
 
 
@@ -37,15 +38,6 @@ class Assignments(NamedTuple):
     new_keys: dict[str, set[bytes]]
 
 
-class _Entries(Snapshot):
-    """A snapshot of a table that another object may be assigned too. That decodes its keys and simple rows again."""
-
-    __slots__ = ()
-
-    def is_intact(self) -> bool:
-        return [*self.value, *self.value.values()] == self.members
-
-
 class TableFields(dict[str, TableField]):
     """By the names of the fields.
 
@@ -53,16 +45,26 @@ class TableFields(dict[str, TableField]):
     if two fields share a table. The second then has a hidden table, which takes the shared rows at each commit.
     """
 
-    __slots__ = ("_dicts", "_lock", "_new_keys", "_outdated", "_shape", "_warn", "assigned")
+    __slots__ = ("_keeper", "_lock", "_new_keys", "_outdated", "_owner", "_shape", "assigned")
 
-    def __init__(self, shape: Shape, lock: "RLock", outdated: Outdated, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self, shape: Shape, lock: "RLock", outdated: Outdated, owner: Owner | None, keeper: Keeper
+    ) -> None:
         super().__init__()
-        self._shape, self._lock, self._outdated = shape, lock, outdated
-        self._warn = warn
+        self._shape, self._lock, self._outdated, self._owner = shape, lock, outdated, owner
+        self._keeper = None if owner is None else ref(keeper)
         self.assigned: dict[str, str] = {}
-        self._dicts: tuple[tuple[str, int], ...] = ()  # each field that was assigned a dict, and its id
         # By field. They are keys, because an unused row may be dropped, and be loaded as another object.
         self._new_keys: dict[str, set[bytes]] = {}
+
+    def new_table(self, rows: Rows) -> Table[Any, Any]:
+        table: Table[Any, Any] = Table(rows)
+        self.keep(table)
+        return table
+
+    def keep(self, table: Table[Any, Any]) -> None:
+        """From now on, it can be changed only while a field has it."""
+        table._quorate_keeper = self._keeper
 
     def shown(self, name: str) -> Table[Any, Any]:
         return self[self.assigned.get(name, name)].table
@@ -73,8 +75,9 @@ class TableFields(dict[str, TableField]):
         for name, field in self.items():
             if getattr(instance, name, None) is mapping:
                 assign(instance, self._shape, name, table)
+                self.take(mapping, name)
                 if not isinstance(mapping, dict):
-                    self._outdated.add([(Snapshot.of_mapping(mapping), field.source.path)])
+                    self._outdated.add([(Snapshot.of_mapping(mapping), field.source.path)], Why.COPIED)
 
     def convert(self, instance: object, name: str, at_once: int | None = None) -> Iterator[None]:
         """Turn what was assigned to a field into an ordinary table, in steps. It gives up if other code changes that meanwhile."""
@@ -98,11 +101,9 @@ class TableFields(dict[str, TableField]):
         unmoved = getattr(instance, name, None) is table
         if unmoved and snapshot.is_intact():
             table._quorate_rows = rows.sorted()
-            table._quorate_rows.watcher = partial(self._parts_from_dict, name, id(rows.mapping))
-            self._outdated.add([(snapshot, self[name].source.path)])
-            self._dicts += ((name, id(rows.mapping)),)
+            self._outdated.add([(snapshot, self[name].source.path)], Why.COPIED)
 
-    def adopt(self, instance: object, former: Former) -> None:
+    def adopt(self, instance: object) -> None:
         """Connect the assigned tables to their fields. All are read first, because two may be swapped, and reading may fail."""
         names = [name for name, one in self.items() if getattr(instance, name, None) is not one.table]
         owners = {id(one.table): name for name, one in self.items() if name not in names}
@@ -119,14 +120,14 @@ class TableFields(dict[str, TableField]):
             if key not in self._new_keys.get(name, ())
         }
         for name, _, table, _ in found:
-            rows = table._quorate_rows.touched
+            self.take(table, name)
+            rows = table._quorate_rows.touched if id(table) in OWNED else {}
             self._new_keys[name] = {key for key, row in rows.items() if id(row) not in own}
         self._outdated.readmit(set(owners))
         self._disconnect(names)
         for name in names:
             for key in self[name].source.known:
                 self[name].source.pin(key)
-            former.add_table(self[name].table, self[name].source.path)
         for name, owner, table, keys in found:
             self._connect(name, table).replace_stored(keys)
             self.assigned[name] = owner
@@ -155,38 +156,33 @@ class TableFields(dict[str, TableField]):
             if key in keys
         )
 
-    def end(self, instance: object) -> list[tuple[object, object]]:
-        """Give each assigned field a table of its own. The program may assign the same one again, also in another object."""
-        copies: list[tuple[object, object]] = []
+    def end(self, instance: object) -> None:
+        """Give each assigned field a table of its own."""
         assigned, self.assigned = self.assigned, {}
         for name in assigned:
-            self[name].rows.watcher = None
             assign(instance, self._shape, name, self[name].table)
-        for name in assigned:
-            if sys.getrefcount(self[name].table) > 3:  # the field, the instance, and the argument
-                table, rows, source = self[name]
-                table._quorate_rows = Table(rows).copy()._quorate_rows  # unseen by its observers
-                self[name] = TableField(Table(rows), rows, source)
-                assign(instance, self._shape, name, self[name].table)
-                self._outdated.add([(_Entries.of_mapping(table), source.path)])
-                copies.append((table, self[name].table))
-        for name, key in self._dicts:
-            copies += [(one.value, self[name].table) for one in self._outdated if id(one.value) == key]
-        self._dicts = ()
-        return copies
+        for name in [name for name in assigned if id(self[name].table) in OWNED]:
+            # The library's references are the field, the instance, `OWNED`, and the argument.
+            if sys.getrefcount(self[name].table) <= 4:
+                disown([self[name].table])
+                continue
+            table, rows, source = self[name]
+            table._quorate_rows, table._quorate_keeper = Table(rows).copy()._quorate_rows, None
+            self[name] = TableField(self.new_table(rows), rows, source)
+            assign(instance, self._shape, name, self[name].table)
+            self._outdated.add([(Snapshot.of_mapping(table), source.path)], Why.COPIED)
 
-    def _parts_from_dict(self, name: str, dict_id: int, rows: Rows, _: bool) -> None:
-        rows.watcher = None
-        if any(id(one.value) == dict_id for one in self._outdated):
-            self._warn(
-                f"keeps a dict that it has assigned to {self[name].source.path}. After a commit or an inner block, that dict "
-                "does not show the changes of the table. Assign and keep a quorate.Table(...) instead [advice]"
-            )
+    def take(self, mapping: object, name: str) -> None:
+        """Become the owner of what was assigned to a field, unless the state has made it."""
+        is_own = (
+            type(mapping) is Table and mapping._quorate_keeper is self._keeper and id(mapping) not in OWNED
+        )
+        if self._owner is not None and not is_own:
+            self._owner.take([mapping], self[name].source.path)
 
     def _disconnect(self, names: list[str], *, undone: bool = False) -> None:
         for name in names:
             _, rows, source = self[name]
-            rows.watcher = None
             for key in source.pinned.keys() - rows.touched.keys() - rows.deleted.keys():
                 rows.touched[key] = source.pinned[key].snapshot.value
             rows.read_from(source.frozen(undone=undone), self._lock)
@@ -194,5 +190,6 @@ class TableFields(dict[str, TableField]):
     def _connect(self, name: str, table: Table[Any, Any]) -> Rows:
         rows, source = table._quorate_rows, self[name].source
         rows.read_from(source, self._lock)
+        self.keep(table)
         self[name] = TableField(table, rows, source)
         return rows

@@ -19,6 +19,7 @@ from quorate.core.values.changed_fields import maybe_renamed
 from quorate.core.values.partly_set import PartlySet, unset_in
 
 from .declared import Types
+from .owners import OWNED
 from .records import ATOMS, UNKNOWN, Shape, assign, given_in, shape_of
 from .snapshot import Snapshot
 from .unstorable import Unstorable
@@ -95,7 +96,9 @@ class UnknownFields:
 
     def prune(self) -> None:
         """Forget the objects that nothing else refers to."""
-        self.by_id = {key: entry for key, entry in self.by_id.items() if sys.getrefcount(entry[0]) > 2}
+        self.by_id = {
+            key: entry for key, entry in self.by_id.items() if sys.getrefcount(entry[0]) > 2 + (key in OWNED)
+        }
 
     def collect(self, stored: Any, loaded: Any) -> bool:
         """Keep what validation has left out of `stored`: unknown fields, which fields were set, and the order of typed dicts.

@@ -60,10 +60,6 @@ class Host(Protocol):
 
     def alive(self) -> bool: ...
 
-    def attributes(self) -> dict[str, Any]:
-        """`vars` of the object."""
-        ...
-
     def occupied_by(self, task: object) -> AbstractContextManager[None]:
         """Tells the search for deadlocks that its messages wait for this task."""
         ...

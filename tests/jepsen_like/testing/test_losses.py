@@ -22,10 +22,6 @@ class Player(quorate.Durable[Purse]):
     def __init__(self):
         self.outside = []
 
-    def begin(self):
-        self.state = STARTER[0]
-        self.state.coins += 1
-
     def share(self):
         self.state = Purse(notes=self.outside)
 
@@ -62,24 +58,15 @@ class Score(quorate.Singleton[int]):
         raise quorate.Exit("normal")
 
 
-STARTER = [Purse()]
-
-
 def losses(caplog):
     return [one.getMessage() for one in caplog.records if hasattr(one, "quorate_loss")]
 
 
-@pytest.mark.parametrize(
-    ("methods", "words"),
-    [
-        ([Player.begin, Player.begin], "come back if this object assigns it again"),
-        ([Player.share, Player.edit_later, Player.look], "so that change is not saved"),
-    ],
-)
-def test_a_loss_fails_a_sandbox_unless_the_test_fetches_it(methods, words):
+def test_a_loss_fails_a_sandbox_unless_the_test_fetches_it():
+    words = "so that change is not saved"
+
     def play(box):
-        STARTER[0] = Purse()
-        for method in methods:
+        for method in (Player.share, Player.edit_later, Player.look):
             box.entity(Player, "ada").call(method)
             box.advance(2)
 

@@ -5,6 +5,7 @@ from copy import deepcopy
 from dataclasses import field, make_dataclass
 
 from quorate.core import Codec, Exports
+from quorate.registry.state.models.owners import Owner
 from quorate.registry.state.models.schema import Schema
 from quorate.registry.state.models.state import ModelState
 from quorate.registry.state.transactions.parts import Parts
@@ -34,10 +35,11 @@ class Stored:
     def __init__(self, model, parts=None):
         self.schema, self.parts = Schema(model), parts or Parts()
         self.warnings, self.written = [], {}
-        self.state = ModelState(self.schema, self.parts, Codec(), self.warn)
+        self.state = ModelState(self.schema, self.parts, Codec(), self.warn, Owner(object()))
 
     @contextmanager
     def message(self):
+        self.state.begin()
         try:
             yield self.state.instance()
             self.written = self.state.changes()

@@ -84,7 +84,7 @@ def test_an_expired_value_can_be_read_moved_and_removed_but_not_added(hold, rest
     stored = stored.deployed(Hall) if restarts else stored
     with stored.message() as state:
         state.holds.append(hold(until=9))
-    with pytest.raises(EncodeError, match=r"holds\[2\].*3 is past"), stored.message() as state:
+    with pytest.raises(EncodeError, match=r"holds\[\.\.\.\].*3 is past"), stored.message() as state:
         state.holds.append(late)
     with stored.message() as state:
         state.rows[1], state.holds[0] = state.holds[0], state.rows.pop(0)

@@ -244,7 +244,7 @@ def test_a_misspelt_attribute_fails_and_is_removed():
         state.visit = 1
     with stored.message() as state:
         state.cats.append(Cat())
-    with pytest.raises(EncodeError, match=r"cats\[0\]\.nam "), stored.message() as state:
+    with pytest.raises(EncodeError, match=r"cats\[\.\.\.\]\.nam "), stored.message() as state:
         state.cats[0].nam = "Tom"
     assert vars(state.cats[0]) == {"name": ""}
 

@@ -1,7 +1,7 @@
 """Variables that refer to a typed state, across assignments, commits and failures."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import field, make_dataclass
 from decimal import Decimal
 
@@ -25,17 +25,18 @@ async def test_a_replaced_table_keeps_its_rows_and_decodes_none_unasked(bench, h
             async with quorate.transaction():
                 batch, self.state.rows = self.state.rows, quorate.Table()
             await quorate.commit()
-        return len(calls), batch.popitem(), len(batch)
+        return len(calls), dict(batch)
 
     await bench.do(lambda self: self.state.rows.update({1: [1], 2: [2]}))
-    assert await bench.do(drain, how=how) == (0, (2, [2]), 1) and await bench.stored() == {}
+    assert await bench.do(drain, how=how) == (0, {1: [1], 2: [2]}) and await bench.stored() == {}
 
 
 @on_bench(Typed)
 async def test_both_states_of_an_assignment_stay_what_they_are(bench):
     async def close(self):
         old = self.state
-        self.state = new = Purse()
+        self.state = Purse()
+        new = self.state
         await quorate.commit()
         new.cents, new.rows[2] = 5, [2]
         return vars(old)
@@ -71,7 +72,7 @@ async def test_an_assigned_dict_is_a_sorted_table_with_or_without_a_variable(ben
         return first, second, list(self.state.rows)
 
     assert await bench.do(assign) == ([1, 3], [1, 3], [0, 1])
-    with pytest.raises(quorate.RemoteError, match=r"rows\['1'\].*key"):
+    with pytest.raises(quorate.RemoteError, match=r"rows\[\.\.\.\].*key"):
         await bench.do(lambda self: setattr(self.state, "rows", {"1": []}))
     assert await bench.stored() == {"rows": {0: [], 1: []}}
 
@@ -146,7 +147,7 @@ LATER = {
 
 @pytest.mark.parametrize("whole", [False, True])
 @pytest.mark.parametrize("later", LATER)
-def test_a_later_assignment_to_what_was_replaced_fails_and_another_change_is_noticed(later, whole):
+def test_a_later_change_of_what_was_replaced_fails(later, whole):
     model = make_dataclass(
         "Shop", [("rows", quorate.Table[int, list[int]]), ("log", list[int], field(default_factory=list))]
     )
@@ -164,24 +165,18 @@ def test_a_later_assignment_to_what_was_replaced_fails_and_another_change_is_not
         state.rows[0].append(1)
         assert rows == {0: [1], 1: [], 2: []}
     assert not stored.warnings
-    lost = whole or later not in ("field", "list")
-    fails = lost and later in ("assign", "field")
-    if not fails:
-        with stored.message():
-            LATER[later](old, rows)
-    else:
+    if whole or later not in ("field", "list"):
         for _ in range(2):
             with pytest.raises(quorate.EncodeError, match="Read it from self"), stored.message():
                 LATER[later](old, rows)
             assert rows == {0: [1], 1: [], 2: []} and old.log == []
-    marks = ["[notice]"] * (lost and not fails) + ["[advice]"] * (whole and later == "list")
-    assert [text.split()[-1] for text in stored.warnings] == marks
+    assert not stored.warnings
     assert stored.loaded().rows == {0: [1]}
 
 
 @pytest.mark.parametrize("later", [None, "cents", "assign", "delete", "stored row"])
 @on_bench(Typed)
-async def test_a_change_of_a_state_that_the_same_message_has_replaced_warns(bench, later, caplog):
+async def test_a_change_of_a_state_that_the_same_message_has_replaced_fails(bench, later):
     def reset(self):
         old, self.state = self.state, Purse()
         self.state.rows[0] = old.rows[0]
@@ -192,35 +187,9 @@ async def test_a_change_of_a_state_that_the_same_message_has_replaced_warns(benc
             LATER[later](old, old.rows)
 
     await bench.do(lambda self: self.state.rows.update({0: [], 1: [1]}))
-    await bench.do(reset)
-    assert await bench.stored() == {"rows": {0: [1]}} and ("is not saved" in caplog.text) == bool(later)
-
-
-@on_bench(Typed)
-async def test_a_task_drains_a_replaced_table_between_its_blocks(bench, caplog):
-    async def drain(self):
-        async with quorate.transaction():
-            batch, self.state.rows = self.state.rows, quorate.Table()
-        batch.popitem()
-        async with quorate.transaction():
-            self.state.cents += 1
-
-    await bench.do(change)
-    await bench.do(drain, how="beside")
-    assert "is not saved" not in caplog.text
-
-
-@on_bench(Typed)
-async def test_a_table_warns_when_it_parts_from_the_dict_that_was_assigned(bench, caplog):
-    async def drain(self, kind):
-        self.state.rows = todo = kind({1: [], 2: []})
-        await quorate.commit()
-        del self.state.rows[1]
-        return list(todo)
-
-    assert await bench.do(drain, quorate.Table) == [2] and "does not show" not in caplog.text
-    await bench.do(drain, dict)
-    assert "does not show" in caplog.text
+    with pytest.raises(quorate.RemoteError, match="Read it from self") if later else nullcontext():
+        await bench.do(reset)
+    assert await bench.stored() == {"rows": {0: [], 1: [1]} if later else {0: [1]}}
 
 
 def test_two_objects_can_assign_the_same_constant():
@@ -361,54 +330,6 @@ async def test_a_worker_outlasts_the_failed_message_that_has_started_it(bench, r
     assert await bench.stored() == ({} if retires else {"cents": 2}) and "lets a task" in caplog.text
 
 
-class Abbreviates(Typed):
-    def take_over(self, state):
-        self.purse, self.rows = self.state, self.state.rows
-
-
-@pytest.mark.parametrize("whole", [False, True])
-@on_bench(Abbreviates)
-async def test_the_attributes_of_take_over_follow_a_replacement(bench, whole, caplog):
-    def flush(self):
-        setattr(*((self, "state", Purse()) if whole else (self.state, "rows", quorate.Table())))
-        return list(self.rows)
-
-    def put(self, key):
-        self.purse.cents, self.rows[key] = key, []
-
-    for key in (1, 2):
-        await bench.do(put, key)
-        assert await bench.do(flush) == [key]
-    await bench.do(put, 3)
-    assert await bench.stored() == {"cents": 3, "rows": {3: []}} and "is not saved" not in caplog.text
-
-
-@pytest.mark.parametrize("how", ["awaited", "beside"])
-@on_bench(Typed)
-async def test_a_row_that_is_put_into_a_replaced_table_warns(bench, how, caplog):
-    async def reset(self):
-        async with quorate.transaction():
-            rows, self.state.rows = self.state.rows, quorate.Table()
-        await quorate.commit()
-        rows[1] = []
-
-    await bench.do(reset, how=how)
-    assert "is not saved" in caplog.text
-
-
-@pytest.mark.parametrize("how", ["plain", "awaited"])
-@on_bench(Typed)
-async def test_an_assigned_template_keeps_the_changes_of_its_message(bench, how):
-    def reset(self, cents):
-        self.state = template
-        self.state.cents = cents
-
-    for cents in (0, 1):
-        template = Purse()
-        await bench.do(reset, cents, how=how)
-        assert template == Purse(cents) and await bench.do(lambda self: self.state.cents) == cents
-
-
 @on_bench(Typed)
 async def test_a_failed_block_does_not_undo_an_earlier_task_in_silence(bench):
     async def code(self, beside, fails):
@@ -432,17 +353,3 @@ async def test_a_failed_block_does_not_undo_an_earlier_task_in_silence(bench):
         with pytest.raises(quorate.RemoteError, match="Await the task before"):
             await bench.do(code, beside, True)
     assert await bench.stored() == CHANGED | {"cents": 3}
-
-
-@on_bench(Typed)
-async def test_an_attribute_that_was_read_after_an_assignment_stays_the_state(bench, caplog):
-    def reset(self):
-        self.template = self.state = Purse()
-        self.kept = self.state
-
-    await bench.do(reset)
-    await bench.do(change)
-    await bench.do(lambda self: setattr(self.kept, "cents", self.kept.cents + 1))
-    assert await bench.do(lambda self: self.template.cents) == 0
-    assert await bench.stored() == CHANGED | {"cents": 2}
-    assert "keeps in self.template" in caplog.text and "keeps in self.kept" not in caplog.text

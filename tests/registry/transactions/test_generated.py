@@ -1,14 +1,14 @@
 """Generated methods do the same to a `Durable[Model]` as to a plain object that is copied before each message.
 
 A task that a failure has left behind may fail a later message, which then returns to its last commit.
-A method keeps parts of the state in variables. Helpers keep tables and states, and templates outlast restarts.
+A method keeps parts of the state in variables. It may fail if it changes a table or a state that it has replaced.
 For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
 """
 
 import asyncio
 import sys
 from contextlib import asynccontextmanager, nullcontext, suppress
-from copy import copy, deepcopy
+from copy import copy
 from dataclasses import dataclass, field, is_dataclass, replace
 from random import Random
 from unittest.mock import patch
@@ -18,7 +18,7 @@ import pytest
 import quorate
 from quorate.registry.state.models import state as model_state
 
-from .support import Bench, Refusal, Scripted, on_bench
+from .support import Refusal, Scripted, on_bench
 
 
 @dataclass
@@ -96,7 +96,7 @@ table[n] = Line(n)
 table.pop(n, None)
 state = self.state
 state, self.state = self.state, Order(n, rows=Table(), done=Table())
-state = self.state = replace(self.state, total=n)
+self.state = replace(self.state, total=n); state = self.state
 self.state = state
 state.total += 1
 state.rows[n] = Line(n)
@@ -188,6 +188,7 @@ class Plain(Method):
         super().__init__(self, dict)
         self.state, self.points, self.valid = separated(state), [], []
         self.commits = [separated(state)]
+        self.former, self.changes_former = [], False  # the tables and states that it has replaced
 
     def point(self):
         parts = parts_of(self.state)
@@ -195,10 +196,20 @@ class Plain(Method):
         return self.state, [(one, copy(one)) for one in parts if not is_dataclass(one)], kept
 
     def edit(self, code, n, variables):
+        roots = [self.state, self.state.rows, self.state.done]
+        before = repr(self.former)
         super().edit(code, n, variables)
+        self.changes_former |= repr(self.former) != before or self.uses_former(code, variables)
+        now = [self.state, self.state.rows, self.state.done]
+        self.former = [one for one in self.former + roots if not any(one is root for root in now)]
         for _, _, kept in self.points:
             for name in [name for name in kept if kept[name] is not variables.get(name)]:
                 del kept[name]
+
+    def uses_former(self, code, variables):
+        """A replaced table also refuses a write that changes nothing."""
+        roots = [variables.get(name) for name in ("table", "state") if code.startswith(name)]
+        return any(one is root for one in self.former for root in roots)
 
     @asynccontextmanager
     async def block(self):
@@ -296,7 +307,10 @@ async def compare(bench, random):
         except Refusal:
             failure = Refusal
         except quorate.RemoteError as error:
-            if real.disturbed and "that started it had failed" in str(error):
+            is_left_behind = real.disturbed and "that started it had failed" in str(error)
+            if is_left_behind or (
+                (plain.changes_former or real.disturbed) and "Read it from self" in str(error)
+            ):
                 state = plain.commits[real.commits]
                 del real.seen[real.commits :], plain.seen[real.commits :]
             elif expected in (None, Refusal) or expected.__name__ not in str(error):
@@ -384,128 +398,8 @@ def test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed):
     assert counted == held
 
 
-class Helper:
-    def __init__(self, state):
-        self.state, self.rows, self.done = state, state.rows, state.done
-
-
-class Helped(Orders):
-    def take_over(self, state):
-        self.helper = Helper(self.state)
-
-
-def templates_with(table):
-    full = Order(1, [Line(1, [1])], {1}, {"1": [1]}, table({1: Line(1)}), table())
-    return [Order(rows=table(), done=table()), full, replace(full, total=2)]
-
-
-HELPER_EDITS = [
-    "self.helper.state.total += n",
-    "self.helper.state.lines.append(Line(n))",
-    "self.helper.rows[n] = Line(n)",
-    "self.helper.rows.pop(n, None)",
-    "self.helper.done.setdefault(n, Line(n)).count += 1",
-]
-ASSIGN_TEMPLATE = "self.state = templates[n]"
-DISMISS = "vars(self.helper).clear()"
-CODE.update({edit: compile(edit, "edit", "exec") for edit in (*HELPER_EDITS, ASSIGN_TEMPLATE, DISMISS)})
-
-
-def as_plain(templates):
-    """A deep copy that shares the same parts, with dicts for tables."""
-    memo = {}
-    tables = {id(table): dict(table) for one in templates for table in (one.rows, one.done)}
-    for key, rows in tables.items():
-        memo[key] = deepcopy(rows, memo)
-    return deepcopy(templates, memo)
-
-
-class WithTemplates:
-    def edit(self, code, n, variables):
-        super().edit(code, n, {"templates": self.templates} if code == ASSIGN_TEMPLATE else variables)
-
-
-class HelpedPlain(WithTemplates, Plain):
-    """Each message gets a new helper."""
-
-    def __init__(self, state, templates):
-        super().__init__(state)
-        self.helper, self.templates = Helper(self.state), templates
-        self.changes_former = False  # something that the helper has, and the state no longer
-
-    def edit(self, code, n, variables):
-        live = parts_of(self.state)
-        kept = [one for one in parts_of(vars(self.helper)) if not is_dataclass(one)]
-        former = [(one, copy(one)) for one in kept if not any(one is part for part in live)]
-        super().edit(code, n, variables)
-        for one, before in former:
-            if one != before or list(map(id, parts_of(one)[1:])) != list(map(id, parts_of(before)[1:])):
-                self.changes_former = True
-
-
-class HelpedReal(WithTemplates, Real):
-    def __init__(self, valid, templates):
-        super().__init__(valid, [], [])
-        self.templates, self.reached = templates, []
-
-    def edit(self, code, n, variables):
-        super().edit(code, n, variables)
-        if code == ASSIGN_TEMPLATE:  # `reached` has the templates that share their parts with the state
-            self.reached = ([1, 2] if n else [0]) if self.templates[n].lines is self.owner.state.lines else []
-
-
-@on_bench(Helped)
-async def compare_with_helpers(bench, random):
-    benches = [bench, Bench(bench.node, Helped, bench.database, bench.node.entity(Helped, "y"))]
-    states = {one: Order(rows={}, done={}) for one in benches}
-    templates, edits = templates_with(quorate.Table), random.sample(EDITS, random.randrange(10, len(EDITS)))
-    expected, owners = list(map(shown, templates)), {}
-    for _ in range(30):
-        one, how = random.choice(benches), random.choice(["plain", "awaited", "beside"])
-        steps = [(edit, random.randrange(3)) for edit in random.sample(HELPER_EDITS, 2)]
-        if random.random() < 0.3:
-            steps.append((ASSIGN_TEMPLATE, random.randrange(3)))
-        steps += generated(random, edits)
-        own, new = as_plain(templates), templates_with(dict)
-        offered = [(own if owners.get(at) is one else new)[at] for at in range(3)]
-        plain, outcome = HelpedPlain(states[one], offered), nullcontext()
-        try:
-            async with plain.block():
-                await plain.run(steps)
-                plain.look()
-        except Refusal:
-            outcome = pytest.raises(Refusal)
-        except LookupError as error:
-            outcome = pytest.raises(quorate.RemoteError, match=type(error).__name__)
-        states[one], real = plain.state, HelpedReal(plain.valid, templates)
-        if plain.changes_former:  # beside a helper, that is refused: see test_kept_references.py
-            steps.insert(2, (DISMISS, 0))
-        with outcome:
-            await one.do(real.handle, steps, how == "beside", how=how)
-        assert real.seen == plain.seen, steps
-        for at in real.reached:  # an undo is defined only for the state
-            expected[at] = shown((real if plain.valid else plain).templates[at])
-            owners[at] = one
-        assert list(map(shown, templates)) == expected, steps
-        real.variables.clear()
-        if random.random() < 0.15 or plain.changes_former:
-            assert await one.stored() == shown(states[one])
-        if random.random() < 0.15:
-            templates = templates_with(quorate.Table)
-            expected, owners = list(map(shown, templates)), {}
-    assert [await one.stored() for one in benches] == list(map(shown, states.values()))
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(8))
-def test_helpers_follow_and_templates_show_an_object_only_its_own_changes(seed):
-    with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
-        compare_with_helpers(random=Random(seed))
-
-
 if __name__ == "__main__":
     for seed in range(int(sys.argv[1])):
         print("seed", seed)
-        test_helpers_follow_and_templates_show_an_object_only_its_own_changes(seed)
         test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed)
         test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed)

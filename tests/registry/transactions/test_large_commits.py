@@ -14,7 +14,7 @@ from quorate.registry.state.transactions import journal, parts
 
 from .support import Purse, Refusal, Typed, on_bench
 from .test_convoy import add, outcomes, queued, refuse_next_write
-from .test_kept_references import other
+from .test_writes import other
 
 ROWS = {n: [n] for n in range(60)}
 
@@ -79,7 +79,7 @@ async def test_a_bad_last_row_undoes_all_and_kept_rows_stay_valid(bench):
         self.state.rows[99] = ["text"]
 
     await bench.do(fill)
-    with pytest.raises(quorate.RemoteError, match=r"rows\[99\]"):
+    with pytest.raises(quorate.RemoteError, match=r"rows\[\.\.\.\]"):
         await bench.do(fail)
     await bench.do(lambda self: [row.append(7) for row in self.kept])
     assert await bench.stored() == {"rows": ROWS | {n: [n, 7] for n in (0, 20, 40)}}
@@ -242,8 +242,8 @@ async def test_no_turn_takes_all_rows_of_an_assigned_dict(bench, step, code):
 @on_bench(Typed)
 async def test_no_turn_takes_all_rows_of_an_assigned_state(bench, kind):
     def reset(self):
-        self.state = new = Purse(rows=kind({n: [] for n in ROWS}))
-        for n, row in new.rows.items():
+        self.state = Purse(rows=kind({n: [] for n in ROWS}))
+        for n, row in self.state.rows.items():
             row.append(n)
 
     await bench.do(fill)
@@ -268,7 +268,7 @@ async def test_messages_share_nothing_through_a_large_template(bench, kind):
     for one in benches:
         await one.do(lambda self: self.state.rows[0].clear())
         assert await one.stored() == {"rows": REWRITTEN | {0: []}}
-    assert template.rows == REWRITTEN
+    assert template.rows == ROWS
 
 
 @pytest.mark.parametrize("back", [False, True])

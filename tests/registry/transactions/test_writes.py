@@ -1,0 +1,338 @@
+"""A write is saved, or its message fails. No constant carries the changes of one object into another."""
+
+import asyncio
+import gc
+import sys
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from zoneinfo import ZoneInfo
+
+import pytest
+from pydantic import BaseModel, Field
+
+import quorate
+from quorate.registry.state.models.owners import OWNED
+from tests.registry.models.support import Stored, holding
+
+from .support import Bench, Purse, Refusal, Typed, on_bench
+
+
+@pytest.fixture(params=["counted", "all held"])
+def reference_counts(request, monkeypatch):
+    if request.param == "all held":
+        monkeypatch.setattr(sys, "getrefcount", lambda _: sys.maxsize)
+
+
+def other(bench, key):
+    return Bench(bench.node, Typed, bench.database, bench.node.entity(Typed, key))
+
+
+def stale():
+    return pytest.raises(quorate.RemoteError, match=r"Read it from self\.state again")
+
+
+def shared():
+    return pytest.raises(quorate.RemoteError, match=r"copy\.deepcopy\(value\)")
+
+
+def doing(code, **names):
+    """A method from one line."""
+    return lambda self: exec(code, {**globals(), **names, "self": self})  # noqa: S102 -- the lines below
+
+
+class Keeps(Typed):
+    def take_over(self, state):
+        self.state.rows.setdefault(1, [])
+        self.helper = SimpleNamespace(purse=self.state, rows=self.state.rows, row=self.state.rows[1])
+        self.tag = self.state.tags.append
+
+
+@pytest.mark.parametrize(
+    ("removal", "write"),
+    [
+        ("self.state.tags = []", "self.tag('a')"),
+        ("self.state = Purse()", "self.tag('a')"),
+        ("self.state = replace(self.state)", "self.helper.purse.cents += 1"),
+        ("self.state = Purse()", "self.helper.rows[2] = []"),
+        ("self.state.rows = {1: []}", "del self.helper.rows[1]"),
+        ("self.state.rows = quorate.Table()", "self.helper.rows[1].append(1)"),
+        ("self.state.rows = quorate.Table()", "self.helper.row.append(1)"),
+        ("self.state.rows[1] = []", "self.helper.row.append(1)"),
+        ("del self.state.rows[1]", "self.helper.row.append(1)"),
+        ("self.state.rows.clear()", "self.helper.row.append(1)"),
+    ],
+)
+@on_bench(Keeps)
+async def test_a_write_through_what_has_left_the_state_fails_each_time(
+    bench, removal, write, reference_counts
+):
+    await bench.do(doing(removal))
+    before = await bench.ref.call(Keeps.read)
+    for _ in range(2):
+        with stale():
+            await bench.do(doing(f"self.state.cents += 1; {write}"))
+    assert await bench.ref.call(Keeps.read) == before
+
+
+@on_bench(Keeps)
+async def test_a_write_through_what_has_stayed_or_come_back_is_saved(bench, reference_counts):
+    await bench.do(doing("self.state = replace(self.state, cents=1); self.tag('a'); del self.helper.rows[1]"))
+    await bench.do(doing("self.helper.row.append(1); self.helper.rows[2] = self.helper.row"))
+    await bench.do(doing("self.helper.row.append(2); self.tag('b')"))
+    await bench.do(doing("self.helper.rows[1] = []"))
+    assert await bench.stored() == {"cents": 1, "tags": ["a", "b"], "rows": {1: [], 2: [1, 2]}}
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize(
+    ("assignment", "write"),
+    [
+        ("self.kept = self.state.tags = []", "self.kept.append('a')"),
+        ("self.kept = self.state.rows[1] = []", "self.kept.append(1)"),
+        ("self.kept = self.state.rows = quorate.Table()", "self.kept[1] = []"),
+        ("self.state = Purse(); self.kept = self.state", "self.kept.cents = 1"),
+        ("self.state = Purse(); self.kept = self.state.rows", "self.kept[1] = []"),
+    ],
+)
+@on_bench(Typed)
+async def test_a_write_through_what_an_undo_has_removed_fails(bench, assignment, write, in_block):
+    async def refuse(self):
+        doing(assignment)(self)
+        if in_block:
+            async with quorate.transaction():
+                raise Refusal
+        raise Refusal
+
+    with pytest.raises(Refusal):
+        await bench.do(refuse)
+    with stale():
+        await bench.do(doing(write))
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "self.state = new = Purse(); new.cents = 1",
+        "tags = []; self.state = Purse(tags=tags); tags.append('a')",
+        "new = self.state = Purse(); new.rows[1] = []",
+        "old, self.state = self.state, Purse(); old.tags.append('a')",
+        "old, self.state.rows = self.state.rows, {}; old[1] = []",
+    ],
+)
+@on_bench(Typed)
+async def test_a_write_after_an_assignment_fails_in_the_same_message(bench, code, reference_counts):
+    with stale():
+        await bench.do(doing(code))
+    assert await bench.stored() == {}
+
+
+@on_bench(Typed)
+async def test_what_is_read_from_an_assigned_state_stays_in_it(bench, reference_counts):
+    await bench.do(
+        doing("self.state = Purse(rows={1: []}); self.kept = self.state, *vars(self.state).values()")
+    )
+    await bench.do(doing("purse, _, tags, rows = self.kept; purse.cents = 1; tags.append('a'); rows[2] = []"))
+    assert await bench.stored() == {"cents": 1, "tags": ["a"], "rows": {1: [], 2: []}}
+
+
+@on_bench(Typed)
+async def test_a_message_may_change_what_it_has_taken_out(bench, reference_counts):
+    async def drain(self):
+        batch, self.state.tags = self.state.tags, []
+        row = self.state.rows.pop(1)
+        await quorate.commit()
+        row.append(2)
+        return batch.pop(), row
+
+    await bench.do(doing("self.state.tags.append('a'); self.state.rows[1] = [1]"))
+    assert await bench.do(drain) == ("a", [1, 2]) and await bench.stored() == {}
+
+
+@pytest.mark.parametrize("in_task", [False, True])
+@on_bench(Typed)
+async def test_a_batch_is_worked_off_beside_other_messages(bench, in_task, caplog):
+    done = []
+
+    async def drain(self):
+        async with quorate.transaction():
+            batch, self.state.tags = self.state.tags, []
+        while batch:
+            done.append(batch.pop())
+            await asyncio.sleep(1)
+
+    async def slow(self):
+        await asyncio.sleep(1.5)
+        self.state.cents += 1
+
+    await bench.do(doing("self.state.tags += 'abcde'"))
+    if in_task:
+        await bench.do(lambda self: setattr(self, "task", asyncio.create_task(drain(self))))
+    draining = asyncio.sleep(5) if in_task else bench.do(drain, how="beside")
+    await asyncio.sleep(0.2)
+    await asyncio.gather(bench.do(slow), bench.do(slow), draining)
+    assert done == list("edcba") and await bench.stored() == {"cents": 2}
+    assert "not saved" not in caplog.text
+
+
+@pytest.mark.parametrize("table", [dict, quorate.Table])
+@on_bench(Typed)
+async def test_a_constant_that_is_assigned_as_the_state_never_changes(bench, table, reference_counts, caplog):
+    trial = Purse(10, rows=table({0: []}))
+
+    async def begin(self, key):
+        self.state = trial
+        self.state.cents += 5
+        self.state.tags.append(key)
+        await asyncio.sleep(1)
+        self.state.rows[0].append(1)
+
+    for _ in range(2):
+        await asyncio.gather(*(other(bench, key).do(begin, key) for key in "abc"))
+    for key in "abc":
+        assert await other(bench, key).stored() == {"cents": 15, "tags": [key], "rows": {0: [1]}}
+    assert trial == Purse(10, [], {0: []}) and "deepcopy" not in caplog.text
+
+
+PUTS = {
+    "field": (list, "self.state.tags = constant; self.state.tags.append('private')"),
+    "row": (list, "self.state.rows[0] = constant; self.state.rows[0].append(1)"),
+    "dict": (dict, "self.state.rows = constant; self.state.rows[0] = [1]"),
+    "table": (quorate.Table, "self.state.rows = constant; self.state.rows[0] = [1]"),
+    "shallow copy": (lambda: {0: []}, "self.state.rows = dict(constant); self.state.rows[0].append(1)"),
+}
+
+
+@pytest.mark.parametrize("first", ["commits", "fails", "stops", "waits"])
+@pytest.mark.parametrize("put", PUTS)
+@on_bench(Typed)
+async def test_a_second_object_cannot_put_a_constant_into_its_state(bench, put, first):
+    make, code = PUTS[put]
+    method = doing(code, constant=make())
+
+    async def begin(self):
+        method(self)
+        if first == "fails":
+            raise Refusal
+        await asyncio.sleep(1 if first == "waits" else 0)
+
+    call = bench.do(begin)
+    await asyncio.sleep(0.5)
+    before = await bench.stored() if first == "stops" else None
+    for _ in range(2):
+        with shared():
+            await other(bench, "b").do(method)
+    with shared() if first == "waits" else suppress(Refusal):
+        await call
+    assert await other(bench, "b").stored() == {}
+    assert before is None or await bench.stored() == before
+
+
+@on_bench(Typed)
+async def test_a_refused_object_leaves_nothing_in_the_state_that_has_the_constant(bench):
+    constant = ["a"]
+
+    async def meddle(self):
+        self.state.tags = constant
+        self.state.tags.append("private")
+        await asyncio.sleep(2)
+
+    await bench.do(lambda self: setattr(self.state, "tags", constant))
+    waiting = bench.do(lambda self: asyncio.sleep(1))
+    await asyncio.sleep(0.5)
+    for call in (other(bench, "b").do(meddle), waiting)[::-1]:
+        with shared():
+            await call
+    await bench.do(lambda self: self.state.tags.append("b"))
+    assert await bench.stored() == {"tags": ["a", "b"]}
+
+
+@pytest.mark.parametrize("table", [dict, quorate.Table])
+@on_bench(Typed)
+async def test_an_object_can_go_back_to_a_constant_table(bench, table, reference_counts):
+    start = table({0: []})
+    for _ in range(2):
+        await bench.do(lambda self: setattr(self.state, "rows", start))
+        await bench.do(doing("self.state.rows[0].append(1); self.state.rows[1] = []"))
+        assert await bench.stored() == {"rows": {0: [1], 1: []}} and start == {0: []}
+
+
+@on_bench(Typed)
+async def test_objects_share_nothing_through_an_argument(bench):
+    def keep(self, tags):
+        self.state.tags = tags
+        tags.append(self.name)
+
+    tags = ["x"]
+    for key in "ab":
+        await other(bench, key).do(keep, tags)
+    assert await other(bench, "b").stored() == {"tags": ["x", "b"]}
+
+
+def test_immutable_constants_and_copies_may_be_in_any_state():
+    @dataclass(frozen=True)
+    class Plan:
+        limits: tuple[int, ...]
+        zone: ZoneInfo
+
+    plan, tags = Plan((1,), ZoneInfo("UTC")), ["a"]
+    for _ in range(2):
+        with Stored(holding(tuple[Plan, list[str]])).message() as state:
+            state.x = plan, deepcopy(tags)
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "pydantic"])
+def test_a_default_factory_may_return_a_constant(kind):
+    constant = [["a"]]
+
+    @dataclass
+    class Plain:
+        lines: list[list[str]] = field(default_factory=lambda: constant)
+
+    class Checked(BaseModel):
+        lines: list[list[str]] = Field(default_factory=lambda: constant)
+
+    for _ in range(2):
+        with (stored := Stored(Plain if kind == "dataclass" else Checked)).message() as state:
+            state.lines[0].append("b")
+        assert stored.loaded().lines == [["a", "b"]] and constant == [["a"]]
+
+
+@on_bench(Typed)
+async def test_an_edit_of_an_assigned_list_between_messages_stays_in_that_list(bench, caplog):
+    tags = ["a"]
+    await bench.do(lambda self: setattr(self, "state", Purse(tags=tags)))
+    tags.append("b")
+    with stale():
+        await bench.do(lambda _: tags.append("stray"))
+    assert tags == ["a", "b"] and "is not saved" in caplog.text
+    assert await bench.stored() == {"tags": ["a"]}
+
+
+def test_nothing_piles_up():
+    stored, before = Stored(Purse), len(OWNED)
+    for key in range(100):
+        with stored.message() as state:
+            state.tags = [str(key)]
+            state.rows[key] = [key]
+            state.rows.pop(key - 2, None)
+        with stored.message():
+            stored.state.replace(replace(stored.state.instance(), tags=[], rows={key: []}))
+        if key < 50:
+            with Stored(Purse).message() as state:
+                state.tags = []
+        if key == 50:
+            gc.collect()
+    del state
+    assert len(OWNED) < before + 20 and len(stored.state.outdated) < 3
+
+
+def test_many_values_that_are_kept_after_their_removal_warn_once():
+    stored, kept = Stored(Purse), []
+    with stored.message() as state:
+        state.rows.update({key: [] for key in range(300)})
+    for _ in range(2):
+        with stored.message() as state:
+            kept += [state.rows.pop(key) for key in list(state.rows)]
+    assert ["Keep copies instead" in text for text in stored.warnings] == [True]
