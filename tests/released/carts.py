@@ -43,7 +43,7 @@ ODD = {"last run": 5, "class": "first", "_private": [1], "by-day": {"monday": It
 
 
 async def carts(node, kind):
-    singleton = await node.singletons.get(quorate.Name(kind, "one"), timeout_s=60)
+    singleton = await node.singletons.get(quorate.Name(kind, kind.__name__), timeout_s=60)
     return [ref.within(60) for ref in (singleton, *(node.entity(kind, key) for key in KEYS))]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from collections import deque
 
 from carts import ODD, RECENT, ROWS, TAGS, VALUES, Item, Size, carts, serve
 
@@ -12,8 +13,8 @@ class Cart(quorate.Durable, name="cart"):
     state_types = (Item, Size)
     idle_after_s = 1
 
-    async def fill(self):
-        self.state.update(values=VALUES, best=Item("best"), size=Size.SMALL, recent=RECENT, tags=TAGS)
+    async def fill(self, recent: deque[Item] = RECENT):
+        self.state.update(values=VALUES, best=Item("best"), size=Size.SMALL, recent=recent, tags=TAGS)
         self.state["rows"], self.state["prices"] = ROWS, {"tea": 3}
         await self.set_reminder(self.ring, Item("daily"), after_s=86400, name="daily")
         await self.set_reminder(self.ring, Item("often"), every_s=1, name="often")
