@@ -52,10 +52,6 @@ class PeerTable:
         """Forget the last lost link, because this peer is not dialled any more."""
         self._lost.pop(name, None)
 
-    def known(self) -> frozenset[str]:
-        """Return the names of the peers that are linked, or whose lost link is remembered."""
-        return frozenset(self._lost).union(link.peer.name for link in self.links())
-
     def links(self) -> Iterator[Link]:
         """Iterate over a copy of the links that are up now."""
         return iter([entry.link for entry in self._peers.values() if entry.link is not None])

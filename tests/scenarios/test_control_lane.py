@@ -200,7 +200,7 @@ def test_a_flood_of_garbage_costs_its_sender_the_link_and_the_leader_one_log_rec
 
             async def flood() -> None:
                 for _ in range(2000):
-                    assert sim.node(follower).send_channel(sim.full(leader), channel, b"\xc1")
+                    assert sim.node(follower).lowlevel.send_channel(sim.full(leader), channel, b"\xc1")
 
             await sim.start(follower, flood())
             await write(sim, follower, 1, 10)
