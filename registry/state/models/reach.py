@@ -61,6 +61,8 @@ class _Walk:
         self._seen[id(value)] = True
         if type(value) is Table and (value._quorate_keeper or value._quorate_rows.is_connected()):
             return True
+        if type(value) is Table and isinstance(value._quorate_rows, AssignedRows):  # its keys may be invalid
+            return self.visit(value._quorate_rows.mapping, depth)
         members, among = self._members_and_kind(value)
         inner = [self.visit(one, depth + 1) for one in members]
         if among is self.snapshot.opaque:

@@ -252,7 +252,13 @@ class ModelState:
             if (new := getattr(self._instance, name, None)) is not table:
                 if type(new) is Table:
                     self._tables.take(new, name)
-                yield mutable_parts([new, *(rows_in_memory(new) if type(new) is Table else ())]), source.path
+                    values = rows_in_memory(new)
+                    yield (
+                        mutable_parts([*values, new] if most_rows is None else values[-most_rows:]),
+                        source.path,
+                    )
+                else:
+                    yield mutable_parts([new]), source.path
             for key, value in list(islice(reversed(rows.touched.items()), most_rows)):
                 if (row := source.known.get(key)) is None or not row.snapshot.matches(value):
                     yield mutable_parts([value], ids_in([row.snapshot] if row else [])), source.path
@@ -397,11 +403,11 @@ class ModelState:
         if self._instance is None:
             return
         with self._lock:
-            for snapshot, path in self._unsaved():
-                self._undo(snapshot, path)
             if self._owner is not None:
-                self._look_at_others()  # this may undo their writes too
-            self.outdated.contest()
+                for snapshot, path in self._unsaved():
+                    self._undo(snapshot, path)
+                self._look_at_others()  # the undo may also take back their writes
+                self.outdated.contest()
             self.outdated.restore()
             for snapshot in self._snapshots():
                 snapshot.restore()

@@ -92,6 +92,7 @@ async def test_a_write_through_what_has_stayed_or_come_back_is_saved(bench, refe
         ("self.kept = self.state.tags = []", "self.kept.append('a')"),
         ("self.kept = self.state.rows[1] = []", "self.kept.append(1)"),
         ("self.kept = self.state.rows = quorate.Table()", "self.kept[1] = []"),
+        ("self.kept = self.state.rows = {}; self.state.cents = 1", "self.kept[1] = []"),
         ("self.state = Purse(); self.kept = self.state", "self.kept.cents = 1"),
         ("self.state = Purse(); self.kept = self.state.rows", "self.kept[1] = []"),
     ],
@@ -310,6 +311,22 @@ async def test_an_edit_of_an_assigned_list_between_messages_stays_in_that_list(b
     assert await bench.stored() == {"tags": ["a"]}
 
 
+@on_bench(Typed)
+async def test_an_invalid_key_of_a_waiting_message_fails_no_other_object(bench):
+    async def spoil(self):
+        self.state.rows = {object(): []}
+        self.state.cents = 1
+        await asyncio.sleep(1)
+
+    call = bench.do(spoil)
+    await asyncio.sleep(0.5)
+    await other(bench, "b").do(doing("self.state.cents = 1"))
+    with pytest.raises(quorate.RemoteError, match="EncodeError"):
+        await call
+    assert await bench.stored() == {}
+
+
+@pytest.mark.long
 def test_nothing_piles_up():
     stored, before = Stored(Purse), len(OWNED)
     for key in range(100):
