@@ -23,12 +23,15 @@ from weakref import ref
 from quorate.core import CallerError, Timer, slices
 from quorate.core.runtime.real import RealClock
 from quorate.core.scheduling.cleanup import PROGRAM
+from quorate.registry.state.models.borders import UNSEEN
 from quorate.registry.state.models.copies import detached
 from quorate.registry.state.models.outdated import Why
 from quorate.registry.state.models.owners import Owner
 from quorate.registry.state.models.records import ATOMS
 from quorate.registry.state.models.schema import Schema
-from quorate.registry.state.models.state import UNSEEN, ModelState
+from quorate.registry.state.models.slices import early_changes, forget_early, has_many_rows
+from quorate.registry.state.models.state import ModelState
+from quorate.registry.state.models.undo import drop_marks, set_mark, unmark
 from quorate.registry.state.models.upgrades import AT_ONCE, plain_state, upgraded_parts
 from quorate.registry.state.transactions import parts
 from quorate.registry.state.transactions.journal import (
@@ -188,7 +191,7 @@ class ModelView:
                 f"{self._host} has no self.state in upgrade yet; change the plain data in old.state"
             )
         if (holder := self._machine.holder) is not None and holder is RUNNING.get()[1]:
-            UNSEEN[self._own] = self._thread
+            UNSEEN[self._own.memory] = self._thread
             return self._own.instance()
         if get_ident() != self._thread:
             raise RuntimeError(f"{self._host} {IN_THREAD}")
@@ -215,7 +218,7 @@ class ModelView:
     def replace(self, new: object) -> None:
         is_read = any(reader.state.shows(new) for reader in self._readers.values())
         self._own.replace(copy(new) if is_read else new)  # each commit assigns to that of a reader
-        UNSEEN[self._own] = self._thread
+        UNSEEN[self._own.memory] = self._thread
 
     def watch_removed(self, origin: Transaction | None) -> Callable[[], None] | None:
         """A task that works off a batch must not fail the transaction that is open meanwhile."""
@@ -226,7 +229,7 @@ class ModelView:
 
         def after_step() -> None:
             for snapshot in set(outdated.changed(Why.REMOVED)) - before:
-                snapshot.take()
+                outdated.accept(snapshot)
 
         return after_step
 
@@ -276,7 +279,7 @@ class ModelView:
     def _on_commit(self, one: Transaction) -> None:
         if one is not self._machine.holder:
             return
-        self._own.committed()
+        drop_marks(self._own.memory)
         for savepoint in self._blocks:
             self._blocks[savepoint].undoable = True
         if not self._collected:
@@ -321,7 +324,7 @@ class ModelView:
 
     def began(self) -> None:
         self._refusal = None
-        UNSEEN[self._own] = self._thread
+        UNSEEN[self._own.memory] = self._thread
         if self._own.begin():
             self._host.warn(EDITED, loss=True)
         if self._own.changed():
@@ -344,11 +347,11 @@ class ModelView:
         return {}
 
     def early_changes(self, one: Transaction) -> Iterator[Changes] | None:
-        large = self._schema.rows and self._refusal is None and self._own.has_many_rows()
+        large = self._schema.rows and self._refusal is None and has_many_rows(self._own.memory)
         return self._slices(one) if large and one is self._machine.holder else None
 
     def _slices(self, one: Transaction) -> Iterator[Changes]:
-        for changes in self._own.early_changes():
+        for changes in early_changes(self._own.memory):
             if changes:
                 self._committed.freeze()
                 self._collected = True
@@ -357,16 +360,16 @@ class ModelView:
                 return
 
     def early_undo(self, one: Transaction) -> Iterator[None] | None:
-        large = self._own.has_many_rows() or len(self._machine.uncommitted()) > parts.AT_ONCE
-        return self._own.forget_early() if large and one is self._machine.holder else None
+        large = has_many_rows(self._own.memory) or len(self._machine.uncommitted()) > parts.AT_ONCE
+        return forget_early(self._own.memory) if large and one is self._machine.holder else None
 
     def changed(self) -> bool:
         return self._own.changed()
 
     @contextmanager
     def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> Generator[Savepoint]:
-        self._own.mark()
-        self._own.mark(savepoint := begin())
+        set_mark(self._own.memory)
+        set_mark(self._own.memory, savepoint := begin())
         self._blocks[savepoint] = block = Transaction(EXCLUSIVE, (one,), OVER, sender=one.sender)
         self._watch_steps()
         _BLOCKS.set(blocks := (*_BLOCKS.get(), (one, block)))
@@ -374,7 +377,7 @@ class ModelView:
             yield savepoint
         finally:
             del self._blocks[savepoint]
-            self._own.unmark(savepoint)
+            unmark(self._own.memory, savepoint)
             if _BLOCKS.get() == blocks:  # the garbage collector closes a coroutine in any context
                 _BLOCKS.set(blocks[:-1])
 

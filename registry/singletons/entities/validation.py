@@ -12,7 +12,7 @@ from quorate.registry.state.models.flattener import flatten
 from quorate.registry.state.models.layout import ORDERS, UNSET, Layout, has_field, parts_of, row_part
 from quorate.registry.state.models.rows import encode_key
 from quorate.registry.state.models.schema import Schema
-from quorate.registry.state.models.state import ROWS_AT_ONCE
+from quorate.registry.state.models.slices import ROWS_AT_ONCE
 from quorate.registry.state.models.table import Table
 from quorate.registry.state.models.unknown import UnknownFields, only_name
 from quorate.registry.state.models.unstorable import Unstorable

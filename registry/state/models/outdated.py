@@ -76,11 +76,13 @@ class Outdated(dict[Snapshot, Origin]):
         return [one for one, origin in self.items() if why in (None, origin.why) and not one.is_intact()]
 
     def accept_edits(self, why: Why | None = None) -> set[Why]:
-        """Watch the objects as they are now. Returns the kinds of those that had changed."""
-        edited = self.changed(why)
-        for snapshot in edited:
-            snapshot.take()
-        return {self[one].why for one in edited}
+        """Returns the kinds of the objects that had changed."""
+        return {self.accept(one) for one in self.changed(why)}
+
+    def accept(self, snapshot: Snapshot) -> Why:
+        """Watch its objects as they are now. The snapshot stays as it is, because a replaced table may have it too."""
+        self[snapshot.as_now(())] = origin = self.pop(snapshot)
+        return origin.why
 
     def check(self, in_state: set[int]) -> None:
         """Raises `EncodeError` if a change would be lost."""
@@ -92,7 +94,7 @@ class Outdated(dict[Snapshot, Origin]):
         """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
         for snapshot in self.changed():
             if self._owner is not None and not self._owner.may_take(ids_in([snapshot])):
-                snapshot.take()
+                self.accept(snapshot)
             else:
                 snapshot.restore()
 

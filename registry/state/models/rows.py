@@ -124,6 +124,10 @@ class Rows:
     def path(self) -> str:
         return self._source.path
 
+    def former_snapshot(self, key: object) -> Snapshot | None:
+        """A row in memory as it was loaded, if the table has left its state."""
+        return None if self._source.is_live else self._source.snapshot_of(encode_key(key))
+
     def read_from(self, source: Source, lock: "RLock") -> None:
         """Unless the new source has the same rows, `start_from` or `replace_stored` has to follow."""
         self._source, self._lock = source, lock

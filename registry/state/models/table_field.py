@@ -45,7 +45,7 @@ class TableFields(dict[str, TableField]):
     if two fields share a table. The second then has a hidden table, which takes the shared rows at each commit.
     """
 
-    __slots__ = ("_keeper", "_lock", "_new_keys", "_outdated", "_owner", "_shape", "assigned")
+    __slots__ = ("_keeper", "_lock", "_new_keys", "_outdated", "_owner", "_shape", "assigned", "given")
 
     def __init__(
         self, shape: Shape, lock: "RLock", outdated: Outdated, owner: Owner | None, keeper: Keeper
@@ -54,6 +54,7 @@ class TableFields(dict[str, TableField]):
         self._shape, self._lock, self._outdated, self._owner = shape, lock, outdated, owner
         self._keeper = None if owner is None else ref(keeper)
         self.assigned: dict[str, str] = {}
+        self.given: list[ref[Table[Any, Any]]] = []  # the program's tables that the transaction has connected
         # By field. They are keys, because an unused row may be dropped, and be loaded as another object.
         self._new_keys: dict[str, set[bytes]] = {}
 
@@ -121,7 +122,10 @@ class TableFields(dict[str, TableField]):
         }
         for name, _, table, _ in found:
             self.take(table, name)
-            rows = table._quorate_rows.touched if id(table) in OWNED else {}
+            rows = {}
+            if id(table) in OWNED:
+                self.given.append(ref(table))
+                rows = table._quorate_rows.touched
             self._new_keys[name] = {key for key, row in rows.items() if id(row) not in own}
         self._outdated.readmit(set(owners))
         self._disconnect(names)
@@ -171,6 +175,17 @@ class TableFields(dict[str, TableField]):
             self[name] = TableField(self.new_table(rows), rows, source)
             assign(instance, self._shape, name, self[name].table)
             self._outdated.add([(Snapshot.of_mapping(table), source.path)], Why.COPIED)
+        while self.given:
+            self._detach(self.given.pop())
+
+    def _detach(self, given: "ref[Table[Any, Any]]") -> None:
+        """A table that has left its field again leads to the whole object, which `OWNED` would keep for ever."""
+        if (table := given()) is None or table._quorate_keeper is None or table._quorate_rows.is_connected():
+            return
+        if sys.getrefcount(given()) <= 3:  # the variable, `OWNED`, and the argument
+            disown([table])
+        else:
+            table._quorate_rows = Table(table._quorate_rows).copy()._quorate_rows
 
     def take(self, mapping: object, name: str) -> None:
         """Become the owner of what was assigned to a field, unless the state has made it."""

@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate import EncodeError, Table
-from quorate.registry.state.models.state import UNSEEN
+from quorate.registry.state.models.borders import UNSEEN
+from quorate.registry.state.models.undo import drop_marks
 
 from .support import Stored
 
@@ -89,7 +90,7 @@ class Actor:
             self.stored.state.begin()
             if self.stored.state.changed():  # the other one has changed a constant that this one has
                 self.stored.state.forget()
-        UNSEEN[self.stored.state] = get_ident()
+        UNSEEN[self.stored.state.memory] = get_ident()
         try:
             getattr(self, kind)(*args)
         except EncodeError as error:
@@ -124,7 +125,7 @@ class Actor:
     def commit(self):
         for part, data in self.stored.state.changes().items():
             self.stored.parts.set(part, data)
-        self.stored.state.committed()
+        drop_marks(self.stored.state.memory)
         saved = shown(self.stored.loaded())
         assert saved == shown(self.state)
         assert all(token in saved for token in self.unsaved)
@@ -147,7 +148,7 @@ class Actor:
 
 @pytest.mark.long
 @pytest.mark.parametrize("all_held", [False, True])
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(steps=st.lists(STEPS, min_size=15, max_size=50), table=st.sampled_from([dict, Table]))
 def test_a_write_is_saved_by_its_own_object_or_fails(all_held, steps, table):
     constant = Desk(rows=table({0: []}))

@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.state.models import state as model_state
+from quorate.registry.state.models import slices
 
 from .support import Refusal, Scripted, on_bench
 
@@ -325,7 +325,7 @@ async def compare(bench, random):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(16))
 def test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed):
-    with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
+    with patch.multiple(slices, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
         compare(random=Random(seed))
 
 
@@ -391,7 +391,7 @@ async def observe(bench, random, seen):
 @pytest.mark.parametrize("seed", range(8))
 def test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed):
     counted, held = [], []
-    with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
+    with patch.multiple(slices, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
         observe(random=Random(seed), seen=counted)
         with patch.object(sys, "getrefcount", lambda _: sys.maxsize):
             observe(random=Random(seed), seen=held)

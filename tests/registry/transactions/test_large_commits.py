@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.state.models import state
+from quorate.registry.state.models import slices
 from quorate.registry.state.models.rows import Rows
 from quorate.registry.state.models.snapshot import Snapshot
 from quorate.registry.state.transactions import journal, parts
@@ -21,8 +21,8 @@ ROWS = {n: [n] for n in range(60)}
 
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch):
-    monkeypatch.setattr(state, "MANY_ROWS", 5)
-    monkeypatch.setattr(state, "ROWS_AT_ONCE", 5)
+    monkeypatch.setattr(slices, "MANY_ROWS", 5)
+    monkeypatch.setattr(slices, "ROWS_AT_ONCE", 5)
     monkeypatch.setattr(parts, "AT_ONCE", 5)
     monkeypatch.setattr(journal, "AT_ONCE", 5)
 
@@ -230,7 +230,7 @@ def assign_and_read(self):
 
 
 @pytest.mark.parametrize("code", [assign, assign_and_read])
-@pytest.mark.parametrize("step", [(Rows, "put"), (parts.Parts, "set"), (state.ModelState, "_checked_row")])
+@pytest.mark.parametrize("step", [(Rows, "put"), (parts.Parts, "set"), (slices, "checked_row")])
 @on_bench(Typed)
 async def test_no_turn_takes_all_rows_of_an_assigned_dict(bench, step, code):
     await bench.do(fill)
@@ -247,7 +247,7 @@ async def test_no_turn_takes_all_rows_of_an_assigned_state(bench, kind):
             row.append(n)
 
     await bench.do(fill)
-    assert await most_in_a_turn(state.ModelState, "_checked_row", bench.do(reset, how="plain")) < 20
+    assert await most_in_a_turn(slices, "checked_row", bench.do(reset, how="plain")) < 20
     assert await bench.stored() == {"rows": ROWS}
 
 

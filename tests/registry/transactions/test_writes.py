@@ -328,7 +328,8 @@ async def test_an_invalid_key_of_a_waiting_message_fails_no_other_object(bench):
 
 @pytest.mark.long
 def test_nothing_piles_up():
-    stored, before = Stored(Purse), len(OWNED)
+    OWNED.clear()
+    stored = Stored(Purse)
     for key in range(100):
         with stored.message() as state:
             state.tags = [str(key)]
@@ -336,16 +337,37 @@ def test_nothing_piles_up():
             state.rows.pop(key - 2, None)
         with stored.message():
             stored.state.replace(replace(stored.state.instance(), tags=[], rows={key: []}))
-        if key < 50:
-            with Stored(Purse).message() as state:
-                state.tags = []
-        if key == 50:
+        if key < 30:
+            stop_with_an_undone_table()
+        if key == 30:
             gc.collect()
-    del state
-    assert len(OWNED) < before + 20 and len(stored.state.outdated) < 3
+    assert len(OWNED) < 20 and len(stored.state.outdated) < 3
 
 
-def test_many_values_that_are_kept_after_their_removal_warn_once():
+def stop_with_an_undone_table():
+    stored = Stored(Purse)
+    with stored.message() as state:
+        state.tags = []
+    with suppress(Refusal), stored.message() as state:
+        stored.kept = state.rows = quorate.Table({0: []})
+        stored.state.changes()
+        raise Refusal
+
+
+def test_few_rows_of_a_large_batch_stay_in_memory_and_keep_their_edits():
+    with (stored := Stored(Purse)).message() as state:
+        state.rows.update({key: [] for key in range(900)})
+    with stored.message():
+        batch, state.rows = state.rows, {}
+    batch[0].append(1)
+    for _ in range(2):
+        with stored.message():
+            assert sum(map(len, batch.values())) == 1
+    assert len(stored.state.outdated) < 300
+
+
+def test_many_values_that_are_kept_after_their_removal_warn_once(monkeypatch):
+    monkeypatch.setattr("quorate.registry.state.models.state.MANY_OUTDATED", 300)
     stored, kept = Stored(Purse), []
     with stored.message() as state:
         state.rows.update({key: [] for key in range(300)})
