@@ -263,22 +263,39 @@ def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_m
     on_client(story, Chat, states=states and states())
 
 
+@dataclass
+class Lines:
+    lines: quorate.Table[int, str]
+
+
+class Log(quorate.Durable[Lines], name="log"):
+    """Without rows, it has no state."""
+
+    idle_after_s = 1.0
+    state_version = 3
+
+    def say(self, text):
+        self.state.lines[0] = text
+
+    def forget(self):
+        self.state.lines.clear()
+
+
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
-@briefly_idle
 def test_an_emptied_state_leaves_no_version_behind_and_gets_it_back_with_the_next_change(states):
     async def story(sim, node):
-        chats = node.entities(Chat)
+        logs = node.entities(Log)
         for key in ("emptied", "refilled"):
-            await node.entity(Chat, key).call(Chat.say, "hello")
-            await node.entity(Chat, key).call(Chat.forget)
-        await node.entity(Chat, "refilled").call(Chat.say, "again")
+            await node.entity(Log, key).call(Log.say, "hello")
+            await node.entity(Log, key).call(Log.forget)
+        await node.entity(Log, "refilled").call(Log.say, "again")
         await asyncio.sleep(IDLE_AGAIN_S)
-        assert (await listed(chats), await chats.show("emptied")) == (["refilled"], None)
-        assert (await chats.show("refilled")).version == 3
+        assert (await listed(logs), await logs.show("emptied")) == (["refilled"], None)
+        assert (await logs.show("refilled")).version == 3
 
-    on_client(story, Chat, states=states() if callable(states) else states)
+    on_client(story, Log, states=states() if callable(states) else states)
 
 
 class Talk(Chat, name="talk"):

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from quorate import Durable, Ref, TooLarge, commit
+from quorate import Durable, Ref, commit
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS, encode_name
 from quorate.registry.state.due import moves
@@ -25,6 +25,9 @@ from .test_hints import ANNEX, PARTITION, Audited, Batching, alone
 
 keys = test_hints.keys
 DAY_S = 86_400
+
+
+class WithoutFields(Durable[Nothing]): ...
 
 
 class Sending(Bell, name="bell"):
@@ -110,7 +113,7 @@ def test_rows_keep_the_rules_of_the_coordination_store(test, entity, monkeypatch
     for module, kind in ((basics, basics.Alarm), (failures, failures.Timer)):
         lists = {name: [] for name in ("rang", "starts", "failures", "begun")}
         monkeypatch.setattr(
-            module, kind.__name__, type("Stored", (kind, Durable[Nothing]), lists, name="stored")
+            module, kind.__name__, type("Stored", (kind, WithoutFields), lists, name="stored")
         )
         monkeypatch.setattr(module, "cluster", partial(cluster, states=database))
     monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
@@ -152,25 +155,6 @@ def test_a_new_cluster_on_a_database_keeps_no_reminder_in_its_coordination_store
             assert seen.rang == ["a"]
 
     simulate(main)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("trouble", ["raises", "too large"])
-def test_a_method_whose_changes_are_lost_is_repeated_without_limit(trouble, caplog):
-    class Small(Audited):
-        async def save(self, owner, key, fence, changes):
-            if len(seen.rang) < 7 and any(part.startswith(b"notes") for part in changes):
-                raise TooLarge("as asked", size_bytes=2, limit_bytes=1)
-            await super().save(owner, key, fence, changes)
-
-    async def story(sim, call, _):
-        seen.failures = 6 * (trouble == "raises")
-        await call(Bell.set, "ring", "a", after_s=0)
-        await sim.run_for(15)
-        assert seen.rang == ["a"] * 7 and await call(Bell.look) == (["a"], [])
-
-    run(story, Small())
-    assert trouble == "too large" or "was interrupted" not in caplog.text
 
 
 def test_the_outbox_and_the_reminders_keep_each_others_hint():

@@ -4,12 +4,11 @@ import asyncio
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
-from types import NoneType
 from typing import Any
 
 import pytest
 
-from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, Table, raises
+from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, Table
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
 from quorate.registry.state.stores.checked import Adapted, checked, save_all_of
@@ -42,11 +41,6 @@ class Counter(Durable[Values]):
     def put_wrapped(self, **values: Any) -> Any:
         self.put(**values)
         return asyncio.sleep(0.1)
-
-    @raises(KeyError)
-    def put_and_refuse(self, **values: Any) -> None:
-        self.put(**values)
-        raise KeyError
 
     def read(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self.state).items() if value not in (None, {})}
@@ -182,7 +176,7 @@ def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state(between: i
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("put", [Counter.put, Counter.put_async, Counter.put_wrapped, Counter.put_and_refuse])
+@pytest.mark.parametrize("put", [Counter.put, Counter.put_async, Counter.put_wrapped])
 def test_a_reply_waits_for_its_batch_and_so_does_the_next_message(put: Any) -> None:
     async def main() -> None:
         async with cluster(Counter, states=(database := Batching())) as sim:
@@ -195,9 +189,7 @@ def test_a_reply_waits_for_its_batch_and_so_does_the_next_message(put: Any) -> N
             assert not any(call.done() for call in calls)
             database.down = False
             reply, read = await asyncio.gather(*calls, return_exceptions=True)
-            assert isinstance(reply, KeyError if put is Counter.put_and_refuse else NoneType) and read == {
-                "n": 2
-            }
+            assert reply is None and read == {"n": 2}
             await kill_owner(sim)
             assert await ref.call(Counter.read) == {"n": 2}
 

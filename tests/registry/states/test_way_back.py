@@ -10,6 +10,7 @@ import pytest
 import quorate
 from quorate.registry.state.stores.buckets import by_bucket
 from quorate.registry.state.transactions.parts import FORMER
+from tests.models import store_by_name
 
 from .support import Database, cluster, find
 from .test_durable import deploy, simulate
@@ -33,6 +34,9 @@ def release(version, upgrade=None, **attributes):
         def put(self, *, fails=False, **values):
             vars(self.state).update(values)
             assert not fails
+
+        def put_by_name(self, values):
+            store_by_name(values)
 
         def read(self):
             return list(vars(self.state).values())
@@ -163,8 +167,8 @@ def test_an_upgrade_is_final_if_the_coordination_store_may_lack_the_room():
     neighbour = next(one for one in names if len(by_bucket(b"", {one.encode(): b"", FORMER: b""})) == 1)
 
     async def main():
-        async with order(False, None, "x" * 100_000) as (sim, ref, _):
-            await ref.call(Order.put, **{neighbour: "x" * 1_000_000})
+        async with order(None, "x" * 100_000) as (sim, ref, _):
+            await ref.call(Order.put_by_name, {neighbour: "x" * 1_000_000})
             await deploy(sim, exports=[release(1, lambda _, old: old.state.update(price=1, drawn=0, paid=0))])
             assert await ref.call(Order.read) == [1, 0, 0]
 
