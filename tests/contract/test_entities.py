@@ -38,9 +38,6 @@ class Chat(quorate.Durable[ChatState], name="chat"):
         self.state.lines[len(self.state.lines)] = text
         self.state.last = text
 
-    def forget(self):
-        self.state = ChatState(quorate.Table())
-
     async def save(self, text):
         await self.checkpoint(text)
 

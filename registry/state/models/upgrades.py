@@ -5,7 +5,7 @@ from typing import Any
 
 from msgpack import packb
 
-from quorate.core import Codec, slices
+from quorate.core import Codec, DecodeError, slices
 from quorate.core.values.partly_set import PartlySet
 from quorate.registry.records.keys import decode_name
 from quorate.registry.state.transactions.parts import Changes, Readable
@@ -21,7 +21,7 @@ AT_ONCE = 250  # rows in one turn of the loop
 
 
 async def plain_state(schema: Schema, parts: Readable, codec: Codec) -> dict[str, Any]:
-    """All stored fields by name. Tables and records are dicts. A table of the model is there even if it is empty."""
+    """All stored fields by name. Tables and records are dicts. A table of the model is there even if it is empty. Raises `DecodeError`."""
     layout = Layout(codec, schema.types.enums)
     require_format(parts)
     tables = [schema.fields[name] for name in schema.rows]
@@ -35,6 +35,11 @@ async def plain_state(schema: Schema, parts: Readable, codec: Codec) -> dict[str
         rows, table = parts.rows(name), state.setdefault(name.decode(), {})
         async for some in slices(keys_of(parts, name), AT_ONCE):
             table.update((decode_name(key), layout.decode(rows[key])) for key in some)
+        if len(table) < len(rows):
+            raise DecodeError(
+                f"old.state[{name.decode()!r}] has keys that are equal in a dict, such as 1 and True, so upgrade would lose a row. "
+                "The state is left as it is. Export it, give these rows other keys, and import it"
+            )
         state[name.decode()] = PartlySet.of(table, layout.decode_unset(parts, name, table))
     return state
 

@@ -188,3 +188,16 @@ def test_a_state_that_does_not_fit_waits_for_an_upgrade(deploy):
             }
 
     run(main())
+
+
+def test_an_upgrade_does_not_merge_rows_whose_keys_are_equal_in_a_dict(deploy):
+    async def main():
+        async with deploy(FormerCart) as node:
+            for key in (1, True):
+                await node.entity(FormerCart, "a").within(60).call(FormerCart.put, key, {"count": "I"})
+        async with deploy(UpgradedCart) as node:
+            with pytest.raises(quorate.QuorateError, match="such as 1 and True"):
+                await node.entity(UpgradedCart, "a").within(60).call(Cart.read)
+            assert len((await node.entities(UpgradedCart).export_state("a"))["state"]["items"]["$table"]) == 2
+
+    run(main())
