@@ -26,10 +26,10 @@ from itertools import islice
 from pathlib import Path
 
 from quorate.core import Clock, QuorateError, Timer, sleep
+from quorate.core.host.file_owners import copy_owner
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.lifelines import LIFELINES, PROOFS
 from quorate.core.runtime.background import BackgroundTasks
-from quorate.core.runtime.file_owners import copy_owner
-from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.lifelines import LIFELINES, PROOFS
 
 if sys.platform != "win32":
     import fcntl

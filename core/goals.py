@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from .runtime.real import append_line
+from .host.real import append_line
 
 GoalEvent = dict[str, Any]
 

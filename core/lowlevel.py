@@ -27,7 +27,7 @@ from .values.frames import Channel
 from .values.pid import NodeLost, NodeUp, Pid, RemoteName
 
 if TYPE_CHECKING:
-    from .runtime.template import Templates
+    from .children.template import Templates
 
 log = SafeLogger("quorate.node")
 
@@ -94,7 +94,7 @@ class LowLevel:
 
     @cached_property
     def templates(self) -> "Templates":
-        from .runtime.template import Templates
+        from .children.template import Templates
 
         return Templates()
 

@@ -22,10 +22,10 @@ from typing import Self, Unpack
 
 from quorate.consensus import NoQuorum
 from quorate.core import ConfigError
-from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.internals import CURE, lacking
-from quorate.core.runtime.patches import Patches, ProcessLock, after_threads, free_sigterm, sigterm_is_free
-from quorate.core.runtime.program import may_start_node
+from quorate.core.children.program import may_start_node
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.internals import CURE, lacking
+from quorate.core.host.patches import Patches, ProcessLock, after_threads, free_sigterm, sigterm_is_free
 from quorate.core.values.exports import is_pool
 from quorate.registry.description import description_of
 

@@ -36,8 +36,8 @@ from quorate.consensus.engines.sql.limits import within
 from quorate.consensus.engines.sql.port import DatabaseProblem, LogDatabase, Password
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import ConfigError, Runtime
-from quorate.core.runtime.debugging import DebugClock, unseen_by_debuggers
-from quorate.core.runtime.loop_monitor import RealLoopMonitor
+from quorate.core.host.debugging import DebugClock, unseen_by_debuggers
+from quorate.core.host.loop_monitor import RealLoopMonitor
 from quorate.core.values.saved_text import setting
 
 from .cluster_store import StoreSetup

@@ -19,10 +19,10 @@ from types import FrameType
 from typing import Any
 
 from quorate.core import ConfigError
-from quorate.core.runtime.green import green_threads
-from quorate.core.runtime.loop_monitor import frames_of
-from quorate.core.runtime.patches import Patches
-from quorate.core.runtime.untold_forks import has_lost_threads
+from quorate.core.host.green import green_threads
+from quorate.core.host.loop_monitor import frames_of
+from quorate.core.host.patches import Patches
+from quorate.core.host.untold_forks import has_lost_threads
 
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.patches import Patches, free_sigterm, sigterm_is_free
-from quorate.core.runtime.real import let_forks_exit, occupy_standard_descriptors
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.patches import Patches, free_sigterm, sigterm_is_free
+from quorate.core.host.real import let_forks_exit, occupy_standard_descriptors
 
 T = TypeVar("T")
 

@@ -15,8 +15,8 @@ from typing import Any, TypeVar, cast
 
 from quorate.configuration.options import NodeOptions
 from quorate.core import ConfigError, Exports
-from quorate.core.runtime.loop_monitor import frames_of
-from quorate.core.runtime.patches import Patches
+from quorate.core.host.loop_monitor import frames_of
+from quorate.core.host.patches import Patches
 from quorate.core.values.exports import declared
 from quorate.node import Node
 from quorate.pools import Pool, PoolRef

@@ -9,7 +9,7 @@ from typing import Protocol, cast
 
 from quorate.consensus.node_session import NodeSession
 from quorate.core import Pid
-from quorate.core.runtime.commands import KILLED_S
+from quorate.core.children.commands import KILLED_S
 from quorate.registry import Claim, ClaimLost
 from quorate.registry.names.lock import Lock, pop_block
 from quorate.registry.names.nesting import SYNC_BLOCKS, SyncBlock, unless_nested

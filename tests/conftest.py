@@ -26,7 +26,7 @@ MEMORY_BYTES = 2 << 30  # that must be free there; each member of etcd takes 128
 # The tests of the disk itself, and those that give `tmp_path` to the harness, which avoids a folder in memory.
 ON_DISK = (
     "tests/consensus/storage/",
-    "tests/core/runtime/",
+    "tests/core/host/",
     "tests/jepsen_like/real/",
     "tests/quorate/dashboard/test_commands.py",
     "tests/quorate/test_demo.py",

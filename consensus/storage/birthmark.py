@@ -7,7 +7,7 @@ of the volume, in files that are copied over the existing ones, or on a file sys
 import re
 
 from quorate.core import Disk
-from quorate.core.runtime.birth_time import birth_s
+from quorate.core.host.birth_time import birth_s
 
 from .datadir import BIRTHMARK, refused, replace_file
 

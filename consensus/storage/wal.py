@@ -19,8 +19,8 @@ from contextvars import Context
 from quorate.consensus.errors import DiskFailed, StoreStopped
 from quorate.consensus.raft.types import EntryBatch, HardState
 from quorate.core import Disk, File, TooLarge
+from quorate.core.host.real_disk import sync_starter
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.real_disk import sync_starter
 
 from .log_end import PATH as LOG_END
 from .log_end import LogEnd, encode_mark, write_log_end

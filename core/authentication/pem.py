@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from quorate.core.errors import ConfigError
-from quorate.core.runtime.real import private_path
+from quorate.core.host.real import private_path
 from quorate.core.values.saved_text import decode_saved, read_limited
 
 LIMIT_BYTES = 4 * 2**20

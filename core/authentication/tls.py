@@ -21,7 +21,7 @@ from typing import Any, Self
 from urllib.parse import unquote
 
 from quorate.core.errors import ConfigError
-from quorate.core.runtime.real import file_stamp, tls_context
+from quorate.core.host.real import file_stamp, tls_context
 from quorate.core.values.saved_text import setting
 
 log = logging.getLogger("quorate.links")

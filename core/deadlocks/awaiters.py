@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from quorate.core.runtime.internals import expect
+from quorate.core.host.internals import expect
 
 
 def blocking_call_name(thread_id: int | None) -> str:

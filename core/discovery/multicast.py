@@ -12,8 +12,8 @@ import socket
 from collections.abc import Sequence
 
 from quorate.core.errors import ConfigError
+from quorate.core.host.real import RealClock
 from quorate.core.runtime.ports import Clock
-from quorate.core.runtime.real import RealClock
 from quorate.core.values.address import NodeName
 
 from .discovery import Discovery

@@ -20,7 +20,7 @@ from quorate.core.authentication.handshake import (
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import ConfigError
 from quorate.core.goals import reachable
-from quorate.core.runtime.hurry import PatientTimer
+from quorate.core.host.hurry import PatientTimer
 from quorate.core.runtime.ports import ServerTLS, Timer
 from quorate.core.values.address import NodeName
 from quorate.core.values.frames import Lane

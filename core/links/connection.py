@@ -28,8 +28,8 @@ from quorate.core.authentication.handshake import (
     State,
 )
 from quorate.core.authentication.route import route_of
+from quorate.core.host.hurry import PatientTimer, pace_of
 from quorate.core.lanes.clocks import STAMP, HybridClock
-from quorate.core.runtime.hurry import PatientTimer, pace_of
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.slices import SLICE_S, URGENT, Overtime, fair_share
 from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Internal

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 from quorate.core.authentication.encryption import Encryption
-from quorate.core.runtime.early_reads import CARRIER
+from quorate.core.host.early_reads import CARRIER
 
 
 class EncryptedTransport(asyncio.Transport, asyncio.Protocol):

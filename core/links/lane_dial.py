@@ -16,7 +16,7 @@ from quorate.core.authentication.handshake import (
 )
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import ConfigError, HandshakeFailed, LinkError, TLSMismatch
-from quorate.core.runtime.real import start_tls
+from quorate.core.host.real import start_tls
 from quorate.core.values.address import Address, NodeName
 from quorate.core.values.frames import Lane
 

@@ -12,6 +12,7 @@ from typing import Protocol, cast
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import DecodeError, TooLarge
 from quorate.core.goals import reachable
+from quorate.core.host.hurry import LONG_S
 from quorate.core.lanes.clocks import STAMP, SkewMeter
 from quorate.core.lanes.fragments import Assembly
 from quorate.core.lanes.rate import Rate, Throttle
@@ -20,7 +21,6 @@ from quorate.core.lanes.send_queue import Outgoing
 from quorate.core.lanes.signal_lane import RESERVE_BYTES, AwaitedLane
 from quorate.core.lanes.signal_sender import SenderCounters, SignalSender
 from quorate.core.lanes.stats import LaneStats, LinkStats
-from quorate.core.runtime.hurry import LONG_S
 from quorate.core.runtime.ports import Timer
 from quorate.core.values.address import Address
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, Lane, WhenFull

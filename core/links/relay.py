@@ -13,8 +13,8 @@ from typing import cast
 from quorate.core.authentication.handshake import AcceptorHandshake, Refusal, State
 from quorate.core.errors import ConfigError
 from quorate.core.goals import reachable
+from quorate.core.host.hurry import patient_timeout
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.hurry import patient_timeout
 from quorate.core.runtime.ports import Timer
 from quorate.core.values.address import NodeName
 

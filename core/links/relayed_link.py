@@ -13,7 +13,7 @@ from dataclasses import replace
 from quorate.core.authentication.explanations import dial_error
 from quorate.core.errors import LinkError
 from quorate.core.goals import reachable
-from quorate.core.runtime.hurry import patient_timeout
+from quorate.core.host.hurry import patient_timeout
 from quorate.core.runtime.timers import sleep
 from quorate.core.values.frames import Lane
 

@@ -1,7 +1,7 @@
 """The four ports to the outside: `Network`, `Disk`, `Clock` and `Entropy`.
 
 A node gets them in one `Runtime`. Nothing else in the library reads a clock, draws a random number, or opens a file or
-a socket (`tests/static/test_ports.py` enforces this). `core/runtime/real.py` has the real implementations. The simulation has
+a socket (`tests/static/test_ports.py` enforces this). `core/host/real.py` has the real implementations. The simulation has
 its own, so everything that is added here needs a simulated counterpart.
 """
 
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
-    from .guarded_child import Ending
+    from quorate.core.children.guarded_child import Ending
 
 SIMULATED = "quorate.simulated"
 """The `get_extra_info` of a simulated transport answers True. It is not encrypted, because TLS draws its own random numbers."""

@@ -26,7 +26,7 @@ from enum import Enum, auto
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType, coroutine
 from typing import Any, NamedTuple
 
-from quorate.core.runtime.libraries import is_library
+from quorate.core.host.libraries import is_library
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.text import safe_repr

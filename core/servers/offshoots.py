@@ -2,7 +2,7 @@
 
 A *thread* is a call of `loop.run_in_executor` with a pool of threads, as by `asyncio.to_thread` and asgiref's `sync_to_async`.
 It cannot be stopped, so it is waited for, and then reported. A *command* is a subprocess of the loop, or a `subprocess.Popen`
-that is made on the loop or in such a thread. It is ended with its descendants (`runtime/commands.py`).
+that is made on the loop or in such a thread. It is ended with its descendants (`children/commands.py`).
 
 Work on a pool's runner outlasts its task too. An open *stream* is closed when the commands are stopped. The *cleanup* of a
 cancelled call or a closed stream is waited for, as a thread is.
@@ -26,15 +26,15 @@ from inspect import iscoroutinefunction
 from subprocess import Popen
 from typing import Any, Protocol, cast
 
+from quorate.core.children.commands import Commands, Reaper, marked
+from quorate.core.children.program import in_child
+from quorate.core.host.lifelines import suspend_proofs
+from quorate.core.host.orm import Watch, borrowing, borrowing_work
+from quorate.core.host.orm_pool import Borrower
+from quorate.core.host.patches import Patches
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.config import ProcessConfig
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.commands import Commands, Reaper, marked
-from quorate.core.runtime.lifelines import suspend_proofs
-from quorate.core.runtime.orm import Watch, borrowing, borrowing_work
-from quorate.core.runtime.orm_pool import Borrower
-from quorate.core.runtime.patches import Patches
-from quorate.core.runtime.program import in_child
 from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
 from quorate.core.values.pid import Pid

@@ -5,7 +5,7 @@ from itertools import takewhile
 from pathlib import PurePath
 from types import ModuleType
 
-from quorate.core.runtime.program import KNOWN_AS, SCRIPT
+from quorate.core.children.program import KNOWN_AS, SCRIPT
 from quorate.formats.moved import released_name
 
 LIBRARY = "quorate."  # begins the names of its own types

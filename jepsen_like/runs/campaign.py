@@ -21,7 +21,7 @@ from math import inf
 from typing import Any
 
 from quorate.core import ConfigError
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.goals import GoalEvent, Goals
 from quorate.jepsen_like.history import History

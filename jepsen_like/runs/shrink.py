@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from quorate.core import QuorateError
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 from quorate.jepsen_like.nemesis import ddmin, shrink
 
 from .campaign import run_one

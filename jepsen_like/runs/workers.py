@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from quorate.core import QuorateError
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 
 from .results import Keep, Result, lost, result_from_json
 from .spec import RunSpec

@@ -1,4 +1,4 @@
-"""The simulated child process of a plain `def` loop or job: a thread, with the rules of `core/runtime/guard.py`.
+"""The simulated child process of a plain `def` loop or job: a thread, with the rules of `core/children/guard.py`.
 
 The node's side renews the deadline with the library's own code, and the child runs the library's own `main`. The child
 continues while its node is paused. It is killed when the deadline passes, when its node dies, and `grace_s` after SIGTERM.
@@ -14,10 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from quorate.core import Timer
-from quorate.core.runtime import guard
-from quorate.core.runtime.guarded_child import Ending, Leased
-from quorate.core.runtime.interpreter import ToParent, as_received
-from quorate.core.runtime.program import Location, attribute
+from quorate.core.children import guard
+from quorate.core.children.guarded_child import Ending, Leased
+from quorate.core.children.interpreter import ToParent, as_received
+from quorate.core.children.program import Location, attribute
 
 from .errors import NotSimulated
 from .program import Place, Program

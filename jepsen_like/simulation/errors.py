@@ -93,7 +93,7 @@ _BETWEEN = frozenset(
         "uuid",
     ]
 )
-_HOOKS = ("quorate.core.servers.offshoots", "quorate.core.runtime.commands")  # they pass an owner's calls on
+_HOOKS = ("quorate.core.servers.offshoots", "quorate.core.children.commands")  # they pass an owner's calls on
 
 
 def _is_between(frame: Any) -> bool:

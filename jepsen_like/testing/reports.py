@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from quorate.core.runtime.real import write_file
+from quorate.core.host.real import write_file
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import render
 from quorate.jepsen_like.runs.checking import unserved

@@ -13,7 +13,7 @@ import typer
 
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, NodeName, QuorateError
-from quorate.core.runtime.real import (
+from quorate.core.host.real import (
     RealClock,
     RealEntropy,
     make_temporary_dir,
@@ -253,7 +253,7 @@ def recover(
 
 async def _survivors(directories: list[Path]) -> list[dict[str, Any]]:
     from quorate.consensus.engines.raft.backup import read_directory  # slow to import
-    from quorate.core.runtime.real_disk import RealDisk
+    from quorate.core.host.real_disk import RealDisk
 
     rows: list[dict[str, Any]] = []
     for directory in directories:
@@ -280,7 +280,7 @@ async def _survivors(directories: list[Path]) -> list[dict[str, Any]]:
 async def reading_files(source: Path, is_directory: bool) -> "AsyncGenerator[Backup]":
     """Read a backup, also through a link or from a pipe, or the data directory of a stopped node."""
     from quorate.consensus.engines.raft.backup import read_directory
-    from quorate.core.runtime.real_disk import RealDisk
+    from quorate.core.host.real_disk import RealDisk
 
     from .backup_file import Backup, BackupReader
 
@@ -345,7 +345,7 @@ async def found_cluster(
 ) -> dict[str, object]:
     """Write the data directory of a node that founds a new cluster with these contents, and has the states that were `left`."""
     from quorate.consensus.engines.raft.backup import found_with
-    from quorate.core.runtime.real_disk import RealDisk
+    from quorate.core.host.real_disk import RealDisk
 
     async def fill(cluster_id: bytes) -> None:
         write_replica(cluster_id)
@@ -406,7 +406,7 @@ async def _restore_backup(
 
 
 def _left_in(directories: "Mapping[Path, Contents]") -> "LeftStates":
-    from quorate.core.runtime.real_disk import RealDisk
+    from quorate.core.host.real_disk import RealDisk
     from quorate.registry.records.left_states import LeftStates
 
     left = LeftStates()

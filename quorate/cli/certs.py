@@ -11,7 +11,7 @@ import typer
 
 from quorate.core import ConfigError, NodeName
 from quorate.core.authentication.tls import CLIENTS, SCHEME
-from quorate.core.runtime.real import RealClock, create_private_file, read_file, write_file
+from quorate.core.host.real import RealClock, create_private_file, read_file, write_file
 
 from . import output
 

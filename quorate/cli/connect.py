@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.consensus.engines.sql.port import HasCookieFile
 from quorate.core import AdminClient, ConfigError, LinkError, RemoteError, sleep
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie
-from quorate.core.runtime.real import real_runtime
+from quorate.core.host.real import real_runtime
 from quorate.core.values.saved_text import setting
 from quorate.loop import run_command
 from quorate.operations.local_client import Client, LocalClient, require_port

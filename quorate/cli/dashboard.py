@@ -15,7 +15,7 @@ from typing import Annotated
 import typer
 
 from quorate.core import AdminClient, ConfigError, Runtime, sleep
-from quorate.core.runtime.real import real_runtime
+from quorate.core.host.real import real_runtime
 from quorate.dashboard.names import Names
 from quorate.dashboard.node_names import node_called
 from quorate.dashboard.overview import Document, Overview

@@ -9,7 +9,7 @@ import typer
 
 import quorate
 from quorate.core import ConfigError
-from quorate.core.runtime.real import read_file
+from quorate.core.host.real import read_file
 
 FOLDER = Path(quorate.__file__).with_name("docs")
 _HEADING = re.compile(r"(#+) +(.*)")

@@ -18,8 +18,8 @@ from quorate.consensus import StoreError
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp
+from quorate.core.host.real import RealClock
 from quorate.core.links.link import UNNEEDED
-from quorate.core.runtime.real import RealClock
 from quorate.discovery import parse
 from quorate.loop import loop_factory
 from quorate.monitoring.checks import notify_systemd

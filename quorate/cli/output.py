@@ -18,8 +18,8 @@ from rich.table import Table
 from rich.text import Text
 
 from quorate.core import Clock
+from quorate.core.host.real import make_private, write_file
 from quorate.core.runtime.escapes import printable, printable_lines
-from quorate.core.runtime.real import make_private, write_file
 from quorate.operations.engines import IN_DATABASE
 
 from .failures import CommandFailed

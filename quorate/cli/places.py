@@ -19,8 +19,8 @@ from quorate.consensus.engines.sql.bulk import HasBulk, Pages
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.consensus.storage.datadir import set_seal
 from quorate.core import ConfigError, NodeName, QuorateError
-from quorate.core.runtime.real import RealClock, RealEntropy
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.host.real import RealClock, RealEntropy
+from quorate.core.host.real_disk import RealDisk
 from quorate.core.values.passwords import only_scheme, without_password
 from quorate.registry.state.stores import replica, transplant
 from quorate.registry.state.stores.tables import tables_of

@@ -23,8 +23,8 @@ from quorate.background import importing_for_runner
 from quorate.configuration.options import MAKES_NODE
 from quorate.configuration.runner import HOST_VARIABLE
 from quorate.core import ConfigError
+from quorate.core.children.worker import Worker
 from quorate.core.runtime.signatures import signature
-from quorate.core.runtime.worker import Worker
 from quorate.node import Node, runner_node
 from quorate.pools import Orders, kept_log, workers
 from quorate.pools.keeper import LOST

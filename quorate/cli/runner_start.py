@@ -6,7 +6,7 @@ The child and the runner then import the library and the application concurrentl
 import asyncio
 import os
 
-from quorate.core.runtime.worker import start_worker
+from quorate.core.children.worker import start_worker
 from quorate.loop import loop_factory
 
 _TARGET_VARIABLE = "QUORATE_RUNNER_NODE"  # for the runner's children

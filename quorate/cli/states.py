@@ -7,7 +7,7 @@ from typing import Annotated, Any, cast
 import typer
 
 from quorate.core import ConfigError, QuorateError, sleep
-from quorate.core.runtime.real import real_runtime
+from quorate.core.host.real import real_runtime
 from quorate.core.values.saved_text import setting
 from quorate.loop import run_command
 from quorate.operations.local_client import Client

@@ -9,7 +9,7 @@ from typing import cast
 from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import ConfigError, Exports, LinkError, NodeName
-from quorate.core.runtime.routes import source_towards
+from quorate.core.host.routes import source_towards
 from quorate.core.values.address import parse_seed
 from quorate.pools import Orders
 

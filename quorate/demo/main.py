@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from rich.console import Console
 
 from quorate.core import Clock, QuorateError, RealClock, timeout
-from quorate.core.runtime.real import make_temporary_dir, write_file
+from quorate.core.host.real import make_temporary_dir, write_file
 from quorate.jepsen_like.real.cluster import RealCluster
 from quorate.loop import run
 

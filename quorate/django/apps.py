@@ -6,7 +6,7 @@ from types import ModuleType
 from django.apps import AppConfig, apps
 from django.conf import settings
 
-from quorate.core.runtime.patches import Patches
+from quorate.core.host.patches import Patches
 from quorate.registry.objects.jobs import DEFAULT_ZONE
 
 from .project import PROJECT

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import TypeVar
 
 from quorate.core import Timer
-from quorate.core.runtime.systemd import ServiceManager
+from quorate.core.host.systemd import ServiceManager
 from quorate.node import Node
 
 from .health import Health

@@ -28,10 +28,10 @@ from quorate.core import (
     Task,
 )
 from quorate.core.goals import reachable
+from quorate.core.host.lifelines import suspend_proofs
 from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.tasks.task import TaskResult, start_task
-from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.offshoots import Offshoots, current_homes
 from quorate.core.servers.repeats import IDEMPOTENT

@@ -35,10 +35,10 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.children.worker import Worker
 from quorate.core.goals import reachable
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.processes.tasks.task import start_task
-from quorate.core.runtime.worker import Worker
 from quorate.core.servers.dependents import Dependents
 from quorate.core.servers.offshoots import PART, Offshoots
 from quorate.core.servers.start import start

@@ -20,10 +20,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from quorate.core import ConfigError
-from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.guarded_child import PASSED, python
-from quorate.core.runtime.program import IN_CHILD
-from quorate.core.runtime.real import can_guard
+from quorate.core.children.guarded_child import PASSED, python
+from quorate.core.children.program import IN_CHILD
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.real import can_guard
 from quorate.core.values.exports import name_of_module
 
 from . import keeper, kept_log

@@ -19,6 +19,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
+from quorate.core.children.guard import EXITED
+from quorate.core.children.interpreter import Parent, ToParent
+from quorate.core.children.program import end_call, require_result
+from quorate.core.children.worker import GRACE_S, Worker
 from quorate.core.errors import (
     DecodeError,
     EncodeError,
@@ -28,12 +32,8 @@ from quorate.core.errors import (
     TooLarge,
 )
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.guard import EXITED
-from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.ports import Child, Runtime
-from quorate.core.runtime.program import end_call, require_result
 from quorate.core.runtime.timers import timeout
-from quorate.core.runtime.worker import GRACE_S, Worker
 from quorate.core.values.codec import Codec
 from quorate.core.values.exports import Exports, declared
 from quorate.core.values.text import exception_parts

@@ -1,7 +1,7 @@
 """The watchdog: a second process beside a node, which has the node's session closed as soon as the node is dead.
 
 1. While the node lives, it tells its watchdog what to say after its death: a `Testimony` (`keeper.py`).
-2. The kernel tells the watchdog that the node's process has exited (`core/runtime/watchdog_process.py`).
+2. The kernel tells the watchdog that the node's process has exited (`core/children/watchdog_process.py`).
 3. The watchdog connects to the other voters as the command line does, and gives them the testimony (`testimony.py`).
 4. They close that session through the log (`StoreClient.close_session_of_dead`).
 

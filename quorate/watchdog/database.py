@@ -14,7 +14,7 @@ from quorate.consensus.engines.sql.rows import batch_of
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.state.commands import CloseSession, encode
 from quorate.core import Clock, RealClock, sleep, timeout
-from quorate.core.runtime.watchdog_process import exit_after, last_line_of
+from quorate.core.children.watchdog_process import exit_after, last_line_of
 
 log = logging.getLogger("quorate.node")
 

@@ -10,7 +10,7 @@ from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import TLS, Clock, ConfigError, Runtime, Timer, sleep
 from quorate.core.authentication.cookie import Keys
-from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched, ends_its_container
+from quorate.core.children.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched, ends_its_container
 from quorate.registry.grace import subscribe_pauses
 
 from . import database, testimony

@@ -11,8 +11,8 @@ from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.core import TLS, ConfigError, QuorateError, Runtime, sleep, timeout
 from quorate.core.admin.client import AdminClient
 from quorate.core.authentication.cookie import Cookie, Keys, keys_of
-from quorate.core.runtime.real import real_runtime
-from quorate.core.runtime.watchdog_process import exit_after, last_line_of
+from quorate.core.children.watchdog_process import exit_after, last_line_of
+from quorate.core.host.real import real_runtime
 
 log = logging.getLogger("quorate.node")
 

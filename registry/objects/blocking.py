@@ -4,7 +4,7 @@ The node sends a `Run`. A new child first reports digests of its globals. The ch
 may report a debugger, and then says how the run has ended. A child whose run has succeeded waits for the next one.
 
 The child of a loop, or of a rare job, is a fresh interpreter. That of a frequent job is forked from the node's template
-(`core/runtime/template.py`), and is stopped after the run. It stays only if the next run follows immediately, if the run has left
+(`core/children/template.py`), and is stopped after the run. It stays only if the next run follows immediately, if the run has left
 something in it, or if the template has refused the job's module, so that it is a fresh interpreter too.
 """
 
@@ -21,15 +21,15 @@ from typing import Any, NamedTuple
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
-from quorate.core.runtime.debugged_child import DebuggedChild
-from quorate.core.runtime.debugging import DebugClock
-from quorate.core.runtime.guard import EXPIRED
-from quorate.core.runtime.interpreter import Parent, ToParent
-from quorate.core.runtime.leftovers import Leftovers
+from quorate.core.children.debugged_child import DebuggedChild
+from quorate.core.children.guard import EXPIRED
+from quorate.core.children.interpreter import Parent, ToParent
+from quorate.core.children.leftovers import Leftovers
+from quorate.core.children.program import Location, Origin, attribute, end_call, in_child, require_result
+from quorate.core.children.read_globals import ReadGlobals, digest_of
+from quorate.core.children.template import Fork, ForkParent, Template, Use, serve
+from quorate.core.host.debugging import DebugClock
 from quorate.core.runtime.ports import Child
-from quorate.core.runtime.program import Location, Origin, attribute, end_call, in_child, require_result
-from quorate.core.runtime.read_globals import ReadGlobals, digest_of
-from quorate.core.runtime.template import Fork, ForkParent, Template, Use, serve
 from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from quorate.core.runtime.guarded_child import Leased
+from quorate.core.children.guarded_child import Leased
 from quorate.core.runtime.ports import Child
 
 C = TypeVar("C", bound=Leased | Child)

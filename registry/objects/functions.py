@@ -7,7 +7,7 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from quorate import lazy
-from quorate.core.runtime.program import MAIN, Origin
+from quorate.core.children.program import MAIN, Origin
 from quorate.core.values.exports import name_of_main
 from quorate.registry.description import Description
 

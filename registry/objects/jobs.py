@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from zoneinfo import ZoneInfo
 
 from quorate.core import ConfigError
-from quorate.core.runtime.program import Origin
+from quorate.core.children.program import Origin
 from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name

@@ -7,7 +7,7 @@ from typing import Any
 
 import quorate
 from quorate.core import Backoff, current_log, sleep
-from quorate.core.runtime.program import Origin
+from quorate.core.children.program import Origin
 from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name

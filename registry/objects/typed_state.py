@@ -21,7 +21,7 @@ from typing import Any, TypeVar, get_args, get_origin
 from weakref import ref
 
 from quorate.core import CallerError, Timer, slices
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 from quorate.core.scheduling.cleanup import PROGRAM
 from quorate.registry.state.models.borders import UNSEEN
 from quorate.registry.state.models.copies import detached

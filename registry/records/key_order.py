@@ -10,7 +10,7 @@ from typing import overload
 from msgpack import packb
 
 from quorate.core import QuorateError
-from quorate.core.runtime.real import UUID
+from quorate.core.host.real import UUID
 
 from .keys import decode_name, encode_name
 

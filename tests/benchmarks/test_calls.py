@@ -7,7 +7,7 @@ import pytest
 
 import quorate
 from benchmarks.calls import GROWTH, LIMITS, calls_by_file, counts, uncounted_timers
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 
 
 @pytest.mark.long

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.consensus import NoQuorum, lock_files
 from quorate.consensus.lock_files import LOOK_S, NAME_BYTES, LockFiles, Witness
+from quorate.core.host.lifelines import LIFELINES, suspend_proofs
 from quorate.core.runtime.background import BackgroundTasks
-from quorate.core.runtime.lifelines import LIFELINES, suspend_proofs
 from tests.support import ManualClock, run
 
 

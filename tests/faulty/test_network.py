@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 import pytest
 
 from quorate.core import ConfigError
-from quorate.core.runtime.real import RealNetwork
+from quorate.core.host.real import RealNetwork
 from tests.core.links.support import PATIENCE_S, RawPeer, both_loops, run_on, until
 from tests.faulty.network import FaultyNetwork
 from tests.support import ManualClock, turns

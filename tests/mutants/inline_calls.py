@@ -292,7 +292,7 @@ INLINE_CALLS = (
         "                if monitor.tick != tick:\n"
         '                    self.kernel.scheduler.ticked(self, tick, f"in {name}")\n',
         "",
-        first="runtime/test_blocked_loop.py::test_a_method_that_holds_the_loop_is_reported_by_its_name[simulation]",
+        first="host/test_blocked_loop.py::test_a_method_that_holds_the_loop_is_reported_by_its_name[simulation]",
     ),
     Mutant(
         "a call at once that times out does not say which it was",

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.core.runtime import guard
+from quorate.core.children import guard
 from tests.quorate.blocking.programs import Programs
 
 RIGHT = "events.poll(1000 * max(0.0, min(left_s, LOOK_S)))"
@@ -23,7 +23,7 @@ WRONG = "events.poll()"
 COPY = """
     import os, sys
     from quorate.cli import main
-    from quorate.core.runtime import guard
+    from quorate.core.children import guard
     guard.__file__ = os.path.abspath("planted_guard.py")
     while main(["once", "work", "--store", "sqlite://" + os.path.abspath("quorate.db"), "--", sys.executable, "work.py"]) in (3, 75):
         pass

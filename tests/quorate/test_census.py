@@ -8,7 +8,7 @@ from dataclasses import make_dataclass
 import pytest
 
 import quorate
-from quorate.core.runtime.collector import PROCESS_BLOCKS, RECORD_BLOCKS
+from quorate.core.host.collector import PROCESS_BLOCKS, RECORD_BLOCKS
 from quorate.registry.records import keys
 from tests.support import run
 

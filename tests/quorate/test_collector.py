@@ -18,7 +18,7 @@ from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.state.snapshot import StateSnapshot
 from quorate.core import LinkError
-from quorate.core.runtime.collector import (
+from quorate.core.host.collector import (
     COLLECTOR,
     COUNT_S,
     GROWTH_BYTES,
@@ -50,8 +50,8 @@ def own_thresholds() -> Iterator[None]:
 
 @pytest.fixture
 def all_nodes_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.core.runtime.collector.MANY", 0)
-    monkeypatch.setattr("quorate.core.runtime.collector.COLLECTOR", Collector())
+    monkeypatch.setattr("quorate.core.host.collector.MANY", 0)
+    monkeypatch.setattr("quorate.core.host.collector.COLLECTOR", Collector())
 
 
 def large() -> tuple[int, int]:
@@ -117,7 +117,7 @@ def test_the_collector_of_a_free_threaded_build_is_left_alone(
     monkeypatch: pytest.MonkeyPatch, pretended: bool
 ) -> None:
     if pretended:
-        monkeypatch.setattr("quorate.core.runtime.collector.FREE_THREADED", True)
+        monkeypatch.setattr("quorate.core.host.collector.FREE_THREADED", True)
 
     async def main() -> None:
         (a,) = await names("a")
@@ -159,8 +159,8 @@ def test_a_cycle_that_has_survived_collections_is_freed_with_what_it_holds() -> 
 
 @pytest.mark.long
 def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.core.runtime.collector.RECENT_LIMIT", 0)
-    monkeypatch.setattr("quorate.core.runtime.collector.HIGHEST_LIMIT", 0)
+    monkeypatch.setattr("quorate.core.host.collector.RECENT_LIMIT", 0)
+    monkeypatch.setattr("quorate.core.host.collector.HIGHEST_LIMIT", 0)
     collector = tuned()
     try:
         old = Link()
@@ -415,7 +415,7 @@ def test_a_growing_node_sets_objects_aside_before_it_is_large() -> None:
 
 @pytest.mark.long
 def test_many_calls_make_a_node_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.core.runtime.collector.COLLECTOR", Collector())
+    monkeypatch.setattr("quorate.core.host.collector.COLLECTOR", Collector())
 
     class Echo(quorate.GenServer):
         async def echo(self) -> None:

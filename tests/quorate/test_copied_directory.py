@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 from quorate.configuration import rejoining
-from quorate.core.runtime.birth_time import birth_s
+from quorate.core.host.birth_time import birth_s
 from tests.core.links.support import free_port
 from tests.support import run
 

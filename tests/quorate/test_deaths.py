@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reas
 
 NODE = """
 import asyncio, logging, os, sys, time, quorate
-from quorate.core.runtime.guarded_child import GuardedChild
+from quorate.core.children.guarded_child import GuardedChild
 from tools import say
 
 class Idle(quorate.GenServer):

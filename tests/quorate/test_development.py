@@ -11,7 +11,7 @@ from quorate.client import ClientNode
 from quorate.consensus.sessions import HolderSession
 from quorate.consensus.store import SessionInfo
 from quorate.core import real_runtime
-from quorate.core.runtime.debugging import DebugClock
+from quorate.core.host.debugging import DebugClock
 from quorate.node import runner_node
 from quorate.pools import Orders
 from tests.support import run

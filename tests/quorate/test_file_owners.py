@@ -12,7 +12,7 @@ import pytest
 
 import quorate
 from quorate.consensus.storage.datadir import set_seal
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.host.real_disk import RealDisk
 from tests.core.links.support import free_port
 from tests.support import run
 

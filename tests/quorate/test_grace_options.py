@@ -15,7 +15,7 @@ from quorate.asgi import lifespan
 from quorate.cli import node_command
 from quorate.cli.failures import USAGE
 from quorate.core import SYNC_LIMIT_S
-from quorate.core.runtime import real_disk
+from quorate.core.host import real_disk
 from quorate.jepsen_like import Simulation, simulate
 from tests.support import run
 

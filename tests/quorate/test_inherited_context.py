@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.core.runtime.thread_context import PREFIX
+from quorate.core.host.thread_context import PREFIX
 
 PROGRAM = """
 import asyncio, contextvars

@@ -14,7 +14,7 @@ import pytest
 import quorate
 from quorate.consensus import MESSAGE_LIMIT_BYTES, Put
 from quorate.core import AdminClient, LinkConfig
-from quorate.core.runtime.real import RealEntropy, RealNetwork, real_runtime
+from quorate.core.host.real import RealEntropy, RealNetwork, real_runtime
 from quorate.presets import Preset, times_of
 from tests.ports import free_ports
 from tests.support import run

@@ -214,7 +214,7 @@ while threading.active_count() > 1:
 def test_a_lazy_worker_of_uwsgi_reads_stacks_unless_its_master_had_threads(tmp_path, thread):
     program = """
 from concurrent.futures import ThreadPoolExecutor
-from quorate.core.runtime.loop_monitor import frames_of
+from quorate.core.host.loop_monitor import frames_of
 
 with ThreadPoolExecutor() as other:
     say("reads stacks:", bool(other.submit(frames_of, threading.get_ident()).result()))

@@ -21,7 +21,7 @@ from quorate.cli.failures import DONE, FAILED, INTERRUPTED, USAGE
 from quorate.cli.node_command import Orders
 from quorate.cli.output import Events
 from quorate.core import RealEntropy, RealNetwork
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 from tests.ports import free_ports
 
 from .blocking.programs import until

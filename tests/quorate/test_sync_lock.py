@@ -16,7 +16,7 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 
 import quorate
-from quorate.core.runtime.lifelines import PROOFS
+from quorate.core.host.lifelines import PROOFS
 from quorate.loop import run_command
 from quorate.registry.names import nesting
 from quorate.registry.names.survey import NameSurvey

@@ -17,7 +17,7 @@ from quorate.consensus import KeyValue
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.copying import reading, write_keys
 from quorate.consensus.engines.sql.store import new_identity
-from quorate.core.runtime.real import RealClock, RealEntropy
+from quorate.core.host.real import RealClock, RealEntropy
 from quorate.registry.records.keys import PARTS, STORED, sized
 from quorate.registry.state.stores import buckets
 from quorate.registry.state.stores.layout import Layout, Location, Phase

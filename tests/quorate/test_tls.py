@@ -20,7 +20,7 @@ from quorate.cli.options import Credentials
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.core.authentication.cookie import keys_of
 from quorate.core.authentication.tls import VARIABLES
-from quorate.core.runtime.real import real_runtime
+from quorate.core.host.real import real_runtime
 from quorate.watchdog import testimony
 
 from .node_in_thread import COOKIE, free_port

@@ -13,7 +13,7 @@ import pytest
 
 from quorate import Node
 from quorate.core import RealEntropy, RealNetwork
-from quorate.core.runtime import watchdog_process
+from quorate.core.children import watchdog_process
 from quorate.jepsen_like.real.hosts.processes import delete_lock_files
 from quorate.watchdog import keeper
 from tests.ports import free_ports
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the tests read 
 
 CHILD = """
 import sys
-from quorate.core.runtime import watchdog_process
+from quorate.core.children import watchdog_process
 
 def main(parent):
     watchdog_process.LOOK_S, watchdog_process.EXIT_S = 0.02, 0.3
@@ -36,7 +36,7 @@ def main(parent):
 PARENT = """
 import ctypes, os, sys, threading
 import child
-from quorate.core.runtime.watchdog_process import WatchdogProcess
+from quorate.core.children.watchdog_process import WatchdogProcess
 
 def start():
     global process

@@ -94,7 +94,7 @@ with patch("os.path.isfile", return_value=True), patch("os.access", return_value
 """
 READS_EARLY = """
 import asyncio, socket
-from quorate.core.runtime.early_reads import check_loop, with_data
+from quorate.core.host.early_reads import check_loop, with_data
 
 with asyncio.Runner() as runner:
     check_loop(runner.get_loop())

@@ -19,7 +19,7 @@ from quorate.consensus.raft import CONFIGURATION_MARK, Configuration, EntryBatch
 from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.consensus.store import Event
 from quorate.core import SLICE_S, URGENT, Clock, fair_share, record
-from quorate.core.runtime.collector import COLLECTOR
+from quorate.core.host.collector import COLLECTOR
 
 APPLY_SLICE = 500  # entries applied, or keys changed, in one turn of the loop, if its time allows
 JOINED_BYTES = 16 * 1024  # of a part of a snapshot, from which it has a turn of its own

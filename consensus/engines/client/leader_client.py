@@ -15,7 +15,7 @@ from contextvars import Context
 
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Entropy
-from quorate.core.runtime.hurry import Hurry
+from quorate.core.host.hurry import Hurry
 
 from .protocol import (
     AskReceipt,

@@ -31,8 +31,8 @@ from quorate.consensus.errors import (
 )
 from quorate.consensus.seal import Sealed
 from quorate.core import Clock, ConfigError, TooLarge, sleep, timeout
-from quorate.core.runtime.hurry import busy_hurry, patience, subtask
-from quorate.core.runtime.untraced import untraced_context
+from quorate.core.host.hurry import busy_hurry, patience, subtask
+from quorate.core.host.untraced import untraced_context
 
 from .address import RECORDS, EtcdAddress
 from .channels import Channels

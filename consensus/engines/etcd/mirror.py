@@ -25,8 +25,8 @@ from quorate.consensus.state.keyspace import KeySpace, successor
 from quorate.consensus.store import Event, KeyRange, KeyValue
 from quorate.consensus.watches import differences
 from quorate.core import Clock, sleep, slices, timeout
-from quorate.core.runtime.collector import COLLECTOR
-from quorate.core.runtime.hurry import busy_hurry, patience
+from quorate.core.host.collector import COLLECTOR
+from quorate.core.host.hurry import busy_hurry, patience
 
 from .address import KEYS, RECORDS
 from .connection import ORIGIN, PAUSE_S, Compacted, Connection

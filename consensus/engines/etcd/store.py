@@ -49,7 +49,7 @@ from quorate.consensus.store import (
 )
 from quorate.consensus.watches import Freshness, Subscribers, Watches
 from quorate.core import BackgroundTasks, Clock, Entropy, Timer, timeout
-from quorate.core.runtime.hurry import Hurry
+from quorate.core.host.hurry import Hurry
 
 from .address import KEYS, RECORDS, EtcdAddress
 from .connection import Compacted, Connection

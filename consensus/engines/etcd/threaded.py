@@ -9,7 +9,7 @@ from typing import Any
 
 import grpc
 
-from quorate.core.runtime.hurry import Hurry, result_of
+from quorate.core.host.hurry import Hurry, result_of
 
 UNREAD = 256  # messages of a stream that may wait for the loop
 

@@ -43,8 +43,8 @@ from quorate.consensus.store import StoreStatus, Timing
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Clock, DecodeError, Entropy
 from quorate.core.goals import reachable
+from quorate.core.host.hurry import LONG_S, SHARE
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.hurry import LONG_S, SHARE
 
 log = logging.getLogger("quorate.consensus")
 

@@ -18,7 +18,7 @@ import crc32c
 
 from quorate.consensus.raft import NodeId, RaftConfig
 from quorate.core import ConfigError
-from quorate.core.runtime.real import socket_module_kept
+from quorate.core.host.real import socket_module_kept
 
 VERSION = "0.3.17"
 

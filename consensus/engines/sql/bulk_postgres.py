@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, Awaitable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 
 from .bulk import PAGE_BYTES, PAGE_ROWS, Bulk, Page, Pages
 from .limits import BULK_S, within

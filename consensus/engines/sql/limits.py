@@ -4,7 +4,7 @@ from collections.abc import Awaitable
 from typing import TypeVar
 
 from quorate.core import Clock, timeout
-from quorate.core.runtime.hurry import patience
+from quorate.core.host.hurry import patience
 
 from .port import DatabaseProblem
 

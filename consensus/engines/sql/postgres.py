@@ -21,7 +21,7 @@ from urllib.parse import quote
 import asyncpg
 
 from quorate.consensus.store import SessionInfo
-from quorate.core.runtime.hurry import subtask
+from quorate.core.host.hurry import subtask
 
 from .bulk import Bulk
 from .bulk_postgres import bulk_in

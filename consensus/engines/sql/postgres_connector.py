@@ -18,10 +18,10 @@ from typing import Any
 import asyncpg
 
 from quorate.core import RealClock
-from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.hurry import current_hurry, pace_of, patient_timeout, unhurried
-from quorate.core.runtime.real import socket_of
-from quorate.core.runtime.routes import source_towards
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.hurry import current_hurry, pace_of, patient_timeout, unhurried
+from quorate.core.host.real import socket_of
+from quorate.core.host.routes import source_towards
 from quorate.core.values.address import is_loopback
 from quorate.core.values.passwords import without_quoted_passwords
 

@@ -12,9 +12,9 @@ from typing import Any, Protocol, TypeVar
 import asyncpg
 
 from quorate.core import RealClock
-from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.hurry import Allowance, busy_hurry, current_hurry, patient_timeout
-from quorate.core.runtime.real import socket_of
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.hurry import Allowance, busy_hurry, current_hurry, patient_timeout
+from quorate.core.host.real import socket_of
 
 from .patience import Contended
 from .port import DatabaseProblem

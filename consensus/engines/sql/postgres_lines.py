@@ -26,9 +26,9 @@ from typing import Any, TypeVar
 import asyncpg
 
 from quorate.core import RealClock
+from quorate.core.host.hurry import patient_timeout, subtask
+from quorate.core.host.untraced import untraced_context
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.hurry import patient_timeout, subtask
-from quorate.core.runtime.untraced import untraced_context
 
 from .patience import repeat
 from .port import DatabaseProblem, Password

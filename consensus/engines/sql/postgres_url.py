@@ -19,7 +19,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from quorate.core import ConfigError
-from quorate.core.runtime.tcp_keepalive import LARGEST, TcpKeepalive
+from quorate.core.host.tcp_keepalive import LARGEST, TcpKeepalive
 from quorate.core.values.passwords import has_password
 
 log = logging.getLogger("quorate.consensus")

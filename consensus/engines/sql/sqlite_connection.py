@@ -22,10 +22,10 @@ from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from quorate.core.runtime.debugging import unseen_by_debuggers
-from quorate.core.runtime.file_owners import chown_advice, copy_owner
-from quorate.core.runtime.hurry import result_of
-from quorate.core.runtime.patches import at_every_fork
+from quorate.core.host.debugging import unseen_by_debuggers
+from quorate.core.host.file_owners import chown_advice, copy_owner
+from quorate.core.host.hurry import result_of
+from quorate.core.host.patches import at_every_fork
 
 from .port import DatabaseProblem
 from .sqlite_hold import FileHold, close_spares

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from quorate.core import CookieError, Entropy
 from quorate.core.authentication.cookie import MIN_BYTES, random_cookie
-from quorate.core.runtime.file_owners import copy_owner
-from quorate.core.runtime.real import create_private_file, read_file
+from quorate.core.host.file_owners import copy_owner
+from quorate.core.host.real import create_private_file, read_file
 
 
 def cookie_beside(database: Path, entropy: Entropy) -> bytes:

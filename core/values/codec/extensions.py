@@ -13,7 +13,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from quorate.core.errors import DecodeError, EncodeError, RemoteError
-from quorate.core.runtime.real import UUID, ZONE_KEY, load_time_zone
+from quorate.core.host.real import UUID, ZONE_KEY, load_time_zone
 from quorate.core.values.pid import (
     NUMBER_LIMIT,
     Alias,

@@ -1,7 +1,7 @@
 """The fault of an event loop that the application keeps busy.
 
 A pause or a slow processor delays a node once, or a little. A busy web worker delays each of its steps by a whole turn, and its
-store then works ahead of the loop (`core/runtime/hurry.py`). Simulated connections cannot be read ahead, so a simulated node
+store then works ahead of the loop (`core/host/hurry.py`). Simulated connections cannot be read ahead, so a simulated node
 loses its session at shorter turns than a real one.
 """
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from quorate.cli.failures import CommandFailed
 from quorate.cli.output import save_file
-from quorate.core.runtime.real import read_file
+from quorate.core.host.real import read_file
 from quorate.jepsen_like.history import HistoryError
 from quorate.jepsen_like.kept import parse_kept
 

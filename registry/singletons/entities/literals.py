@@ -14,7 +14,7 @@ from datetime import date
 from typing import Any
 
 from quorate.core import DecodeError, QuorateError, safe_repr
-from quorate.core.runtime.real import UUID
+from quorate.core.host.real import UUID
 from quorate.registry.records.keys import decode_name, encode_name
 
 _NUMBER = r"-?(0|[1-9][0-9]*)(\.[0-9]+)?$"

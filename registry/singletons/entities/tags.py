@@ -18,7 +18,7 @@ from typing import Any
 from msgpack import ExtType
 
 from quorate.core import Code, Codec, pack
-from quorate.core.runtime.real import UUID, load_time_zone
+from quorate.core.host.real import UUID, load_time_zone
 from quorate.core.values.codec import DEPTH_LIMIT
 from quorate.core.values.frozendicts import dict_of, raw
 

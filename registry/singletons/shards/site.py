@@ -13,7 +13,7 @@ from weakref import WeakSet
 from quorate.consensus import Store
 from quorate.consensus.node_session import NodeSession
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
-from quorate.core.runtime.debugging import DebugClock
+from quorate.core.host.debugging import DebugClock
 from quorate.core.scheduling.pause import Pause
 from quorate.registry.call_time import CallTime
 from quorate.registry.grace import timing_with_grace

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, get_origin
 
 from quorate.core import Codec, EncodeError
-from quorate.core.runtime.internals import CURE, lacking
+from quorate.core.host.internals import CURE, lacking
 
 from .declared import Types
 from .flattener import checked_fields, flatten

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from redis.exceptions import ResponseError
 
-from quorate.core.runtime.untraced import untraced
+from quorate.core.host.untraced import untraced
 from quorate.registry.errors import StateUnavailable
 
 from .checked import LOWEST, CheckedStore, must_exist

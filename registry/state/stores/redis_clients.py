@@ -16,8 +16,8 @@ from redis.exceptions import AuthenticationError, BusyLoadingError, RedisError, 
 from redis.exceptions import ConnectionError as RedisConnectionError
 
 from quorate.consensus.engines.sql.port import REFUSED_S, DatabaseProblem
+from quorate.core.host.tcp_keepalive import TcpKeepalive
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.tcp_keepalive import TcpKeepalive
 
 from .redis_url import client_url
 

@@ -15,8 +15,8 @@ import uvloop
 
 from quorate.consensus.errors import DataDirInUse, DiskFailed
 from quorate.consensus.raft.types import HardState
-from quorate.core.runtime.real import file_mode
-from quorate.core.runtime.real_disk import RealDisk, RealFile
+from quorate.core.host.real import file_mode
+from quorate.core.host.real_disk import RealDisk, RealFile
 from tests.support import run
 
 from .model import NODE, Entry, batch, open_storage, snapshot_of, state_of
@@ -61,7 +61,7 @@ def test_a_failed_sync_of_a_real_file_ends_the_log(tmp_path: Path, monkeypatch: 
         opened = await open_storage(disk)
         opened.storage.write(entries=batch(1, LOG[:1]))
         with monkeypatch.context() as patch:
-            patch.setattr("quorate.core.runtime.real_disk.sync_fd", fails)
+            patch.setattr("quorate.core.host.real_disk.sync_fd", fails)
             told: asyncio.Future[DiskFailed | None] = asyncio.get_running_loop().create_future()
             opened.storage.start_sync(told.set_result)
             assert "Input/output error" in str(await told)
@@ -127,7 +127,7 @@ def test_a_locked_directory_that_is_deleted_is_noticed(tmp_path: Path) -> None:
 WRITER = """
 import asyncio, sys
 from quorate.consensus.raft.types import HardState
-from quorate.core.runtime.real import RealDisk
+from quorate.core.host.real import RealDisk
 from tests.consensus.storage.model import NODE, batch, open_storage
 
 async def main():

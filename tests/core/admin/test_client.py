@@ -18,8 +18,8 @@ from quorate.core import (
 )
 from quorate.core.admin.client import AdminClient
 from quorate.core.authentication.handshake import HELLO_BYTES, Hello, Role
+from quorate.core.host.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.links.config import LinkConfig
-from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.values.frames import Channel, Internal, Lane, encode_frame
 from tests.core.links.support import (
     COOKIE,

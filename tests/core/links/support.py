@@ -25,13 +25,13 @@ from quorate.core.authentication.handshake import (
 )
 from quorate.core.authentication.ident import Ident
 from quorate.core.authentication.route import route_of
+from quorate.core.host.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.connection import Connection
 from quorate.core.links.endpoint import Endpoint
 from quorate.core.links.link import Peer
 from quorate.core.links.links import Links
-from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.values.frames import Channel, FrameParser, Lane
 from quorate.core.values.packing import split
 from tests.ports import PORTS

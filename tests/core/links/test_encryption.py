@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from quorate.core import LinkConfig, NodeName, Runtime
 from quorate.core.admin.client import AdminClient
-from quorate.core.runtime.early_reads import readers_of
-from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork
+from quorate.core.host.early_reads import readers_of
+from quorate.core.host.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.values.frames import Channel
 
 from .support import COOKIE, Knot, both_loops, free_port, names_of, run_on, running, until

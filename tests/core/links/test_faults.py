@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
+from quorate.core.host.real import RealNetwork
 from quorate.core.links.config import LinkConfig
-from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Channel, Internal, encode_frame
 from tests.core.links.support import (
     Knot,

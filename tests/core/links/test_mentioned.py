@@ -8,9 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from quorate.core import Channel, DecodeError, LinkConfig, pack
+from quorate.core.host.real import RealNetwork
 from quorate.core.links import dialer, peer_table
 from quorate.core.links.dialer import MENTIONED_LIMIT, NAMES_LIMIT
-from quorate.core.runtime.real import RealNetwork
 from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from quorate.core.values.frames import Internal, encode_frame
 from tests.core.links.support import Knot, names_of, raw_ident, raw_link, run_on, running, until

@@ -9,9 +9,9 @@ import pytest
 
 from quorate.cli.certs import issue
 from quorate.core import TLS, LinkConfig, NodeName
+from quorate.core.host.real import RealNetwork
 from quorate.core.links import relay
 from quorate.core.links.link import Link
-from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Channel
 
 from .support import Knot, both_loops, names_of, run_on, running, stopped, until

@@ -7,8 +7,8 @@ import pytest
 
 from quorate.core import NameInUse
 from quorate.core.authentication.handshake import Refusal
+from quorate.core.host.real import RealClock, RealNetwork
 from quorate.core.links.config import LinkConfig
-from quorate.core.runtime.real import RealClock, RealNetwork
 from quorate.core.values.frames import Channel, Internal, Lane, encode_frame
 from tests.core.links.support import (
     Knot,

@@ -14,8 +14,8 @@ from quorate.cli.certs import issue
 from quorate.core import TLS, ConfigError, LinkConfig, Runtime
 from quorate.core.admin.client import AdminClient
 from quorate.core.authentication.tls import checked_tls, misnamed
+from quorate.core.host.real import RealClock, RealEntropy, RealNetwork, tls_context
 from quorate.core.runtime.ports import ServerTLS
-from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork, tls_context
 from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from quorate.core.values.frames import Channel
 from tests.core.links.support import (

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from quorate.core import Subject
-from quorate.core.runtime.real import real_runtime
+from quorate.core.host.real import real_runtime
 from quorate.core.runtime.safe_logger import NAMES_LIMIT, SafeLogger, Summaries
 from quorate.jepsen_like import Simulation, simulate
 from tests.support import ManualClock, run

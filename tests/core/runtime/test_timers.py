@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.core import Process
-from quorate.core.runtime.real import RealClock
+from quorate.core.host.real import RealClock
 from quorate.core.runtime.timers import sleep, timeout
 from tests.core.nodes import World
 from tests.core.sample_servers import Counter

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.core import Codec, ConfigError, Exports, ProcessNode
-from quorate.core.runtime.real import real_runtime
+from quorate.core.host.real import real_runtime
 from quorate.registry.routing.messages import teach
 
 SHOP = """

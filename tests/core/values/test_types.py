@@ -16,7 +16,7 @@ import pytest
 
 from quorate import Exports, Singleton, register_type
 from quorate.core import Code, Codec, ConfigError, DecodeError, EncodeError, canonical
-from quorate.core.runtime import real
+from quorate.core.host import real
 from quorate.registry.objects.singleton import state_types
 
 from .samples import FRACTIONS, WITH_FIELDS, Blob, Colour, Mode, codec, forged

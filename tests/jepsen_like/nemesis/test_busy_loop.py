@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.core.runtime.hurry import pace_of
+from quorate.core.host.hurry import pace_of
 from quorate.jepsen_like.nemesis import Fault, Nemesis
 from quorate.jepsen_like.simulation import Simulation, simulate
 

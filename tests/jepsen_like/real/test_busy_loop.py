@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.core import RealClock, sleep
-from quorate.core.runtime.hurry import pace_of
+from quorate.core.host.hurry import pace_of
 
 
 async def is_hurried(node, expected: bool) -> bool:

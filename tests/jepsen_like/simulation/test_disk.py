@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.core import SYNC_LIMIT_S, Disk
-from quorate.core.runtime.real_disk import RealDisk, sync_starter
+from quorate.core.host.real_disk import RealDisk, sync_starter
 from quorate.jepsen_like.simulation import simulate
 from quorate.jepsen_like.simulation.clock import WorldClock
 from quorate.jepsen_like.simulation.disk import SimDisk

@@ -188,7 +188,7 @@ def test_the_library_itself_gets_no_clock_and_no_randomness(act: Callable[[], ob
     async def main() -> None:
         act()
 
-    with pytest.raises(NotSimulated, match=r"in the library .*runtime/real\.py.*Use the ports"):
+    with pytest.raises(NotSimulated, match=r"in the library .*host/real\.py.*Use the ports"):
         simulate(main)
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.core.runtime.guarded_child import Ending, GuardedChild
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.children.guarded_child import Ending, GuardedChild
+from quorate.core.host.real_disk import RealDisk
 
 from .programs import Programs, is_free, until
 
@@ -31,9 +31,9 @@ STUBBORN = """
 """
 PARENT = """
     import asyncio, os, signal, sys
-    from quorate.core.runtime.guarded_child import GuardedChild
-    from quorate.core.runtime.real_disk import RealDisk
-    from quorate.core.runtime.watchdog_process import WatchdogProcess
+    from quorate.core.children.guarded_child import GuardedChild
+    from quorate.core.host.real_disk import RealDisk
+    from quorate.core.children.watchdog_process import WatchdogProcess
     from tools import *
     import witness
 
@@ -57,7 +57,7 @@ PARENT = """
 """
 WITNESS = """
     import os
-    from quorate.core.runtime import watchdog_process
+    from quorate.core.children import watchdog_process
     from tools import *
 
     def main(parent):

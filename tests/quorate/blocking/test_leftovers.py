@@ -9,7 +9,7 @@ sys.path.append('team')
 import helper, teamlib
 from helper import remember
 from django.dispatch import Signal
-from quorate.core.runtime.leftovers import Leftovers
+from quorate.core.children.leftovers import Leftovers
 
 log, path, LIMITS = logging.getLogger("app"), pathlib.Path("a") / "b", {"rows": [1000, 2.5]}
 count, recent, nested, large = 0, collections.deque([1], 1), {"a": [[]]}, dict.fromkeys(range(5000))
@@ -108,6 +108,6 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
 
 @pytest.mark.long
 def test_the_end_of_a_call_needs_no_settings_of_django(programs):
-    programs.write(app="import django.db\nfrom quorate.core.runtime.program import end_call\nend_call()")
+    programs.write(app="import django.db\nfrom quorate.core.children.program import end_call\nend_call()")
     program = programs.start("app.py")
     assert program.wait(90) == 0, program.output()

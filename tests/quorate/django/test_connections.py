@@ -81,7 +81,7 @@ from asgiref.sync import sync_to_async
 from django.db import Error, connection, transaction
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
-from quorate.core.runtime.orm import IDLE_S
+from quorate.core.host.orm import IDLE_S
 
 def ask(statement, *values):
     with connection.cursor() as cursor:

@@ -12,7 +12,7 @@ from quorate import Health
 from quorate.asgi import WithHealth
 from quorate.consensus import DiskFailed, Put
 from quorate.core import Rate
-from quorate.core.runtime.systemd import ServiceManager
+from quorate.core.host.systemd import ServiceManager
 from quorate.jepsen_like import Simulation, simulate
 from tests.quorate.test_asgi import alone
 from tests.support import run

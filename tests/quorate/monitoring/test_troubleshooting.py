@@ -20,8 +20,8 @@ import pytest
 import quorate
 from quorate import cli
 from quorate.consensus import Put
-from quorate.core.runtime.real import RealClock, real_runtime
-from quorate.core.runtime.real_disk import RealDisk, RealFile
+from quorate.core.host.real import RealClock, real_runtime
+from quorate.core.host.real_disk import RealDisk, RealFile
 from tests.core.links.support import until
 from tests.models import Nothing
 from tests.quorate.node_in_thread import COOKIE

@@ -17,13 +17,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.core import NotCallable, RemoteError, ResultLost
+from quorate.core.children.child_frames import Parser, frames_of
+from quorate.core.children.guard import process_exists
+from quorate.core.children.guarded_child import GuardedChild, unleased
+from quorate.core.children.worker import start_worker
+from quorate.core.host.lifelines import LIFELINES
+from quorate.core.host.real import real_runtime
 from quorate.core.node import ProcessNode
-from quorate.core.runtime.child_frames import Parser, frames_of
-from quorate.core.runtime.guard import process_exists
-from quorate.core.runtime.guarded_child import GuardedChild, unleased
-from quorate.core.runtime.lifelines import LIFELINES
-from quorate.core.runtime.real import real_runtime
-from quorate.core.runtime.worker import start_worker
 from quorate.jepsen_like import Simulation, simulate
 from quorate.pools.errors import RunnerLost
 from quorate.pools.workers import Workers

@@ -10,7 +10,7 @@ from django.core.management import BaseCommand, CommandError
 from quorate.cli import main
 from quorate.consensus.engines.sql.sqlite_url import sqlite_url
 from quorate.core import ConfigError
-from quorate.core.runtime.patches import Patches
+from quorate.core.host.patches import Patches
 from quorate.django.database import VARIABLE
 from quorate.django.project import PROJECT
 

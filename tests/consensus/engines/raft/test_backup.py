@@ -20,7 +20,7 @@ from quorate.consensus.raft import Configuration, Snapshot, SnapshotMeta
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import open_data_dir
 from quorate.core import DataDirError, QuorateError
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.host.real_disk import RealDisk
 from quorate.jepsen_like.simulation.disk import SimDisk
 from tests.support import SeededEntropy
 

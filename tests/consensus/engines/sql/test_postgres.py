@@ -34,7 +34,7 @@ from quorate.consensus.store import SessionInfo
 from quorate.registry.state.stores.address import state_store
 from quorate.registry.state.stores.port import Fence
 from tests import servers
-from tests.core.runtime.test_hurry import JumpingClock, begun_late
+from tests.core.host.test_hurry import JumpingClock, begun_late
 from tests.registry.states.ledger import Ledger
 from tests.support import run
 
@@ -624,7 +624,7 @@ def with_tls(place):
 
 def test_a_busy_loop_logs_in_within_a_few_turns(place, monkeypatch, caplog):
     """The clock stands still in each hurry, so that waits for the server, however slow it is."""
-    monkeypatch.setattr("quorate.core.runtime.hurry.ROUNDS", 60_000)
+    monkeypatch.setattr("quorate.core.host.hurry.ROUNDS", 60_000)
     monkeypatch.setattr("quorate.consensus.engines.sql.postgres_line.NEXT_LOGIN_S", 60)
     address, tls, _ = with_tls(place)
 

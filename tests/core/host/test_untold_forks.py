@@ -19,7 +19,7 @@ thread.join()
 while os.path.exists(f"/proc/self/task/{thread.native_id}"):
     time.sleep(0.01)
 
-from quorate.core.runtime.untold_forks import FORKS, has_lost_threads
+from quorate.core.host.untold_forks import FORKS, has_lost_threads
 
 print(threading.active_count(), has_lost_threads(), FORKS.untold())
 """

@@ -33,8 +33,9 @@ from math import inf
 from operator import countOf
 from typing import Any
 
+from quorate.core.runtime.ports import Clock
+
 from .patches import Patches, ProcessLock
-from .ports import Clock
 
 if sys.platform != "win32":
     import resource

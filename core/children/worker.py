@@ -5,10 +5,11 @@ The rest is in `quorate/pools/workers.py`. This part is here, so that a runner c
 
 from collections.abc import Callable
 
+from quorate.core.host.real import can_guard
+from quorate.core.runtime.ports import Child
+
 from .guarded_child import unleased
 from .interpreter import Interpreter
-from .ports import Child
-from .real import can_guard
 
 GRACE_S = 2.0  # for the `finally` blocks of a function that is stopped
 _LABEL = "worker of a runner"

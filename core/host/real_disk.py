@@ -21,12 +21,13 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TypeVar, cast
 
+from quorate.core.runtime.ports import SYNC_LIMIT_S, DirectoryLock, File
+
 from .directory_access import DirectoryAccess
 from .file_owners import copy_owner
 from .fork_guard import FORK_GUARD
 from .hurry import reply_to
 from .lifelines import LIFELINES
-from .ports import SYNC_LIMIT_S, DirectoryLock, File
 
 if sys.platform == "win32":
     import msvcrt

@@ -9,9 +9,10 @@ from math import inf
 from typing import Any, Protocol
 from weakref import WeakSet
 
-from .ports import Timer
+from quorate.core.runtime.ports import Timer
+from quorate.core.runtime.timers import check_delay
+
 from .real import RealClock
-from .timers import check_delay
 
 STOPPED_S = (
     0.5  # without a turn, after which a loop counts as stopped. Until then, slow code is reported as usual

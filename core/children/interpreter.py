@@ -23,11 +23,12 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
 
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.orm import Watch, can_watch
+from quorate.core.host.patches import Patches
+
 from .child_frames import Parser, frames_of, read_message
-from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, GuardedChild, python
-from .orm import Watch, can_watch
-from .patches import Patches
 from .program import IN_CHILD, SCRIPT, Location
 
 LOG_S = 1.0  # for the handlers to write the last records of a child that has ended

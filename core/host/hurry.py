@@ -19,10 +19,11 @@ from math import inf
 from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
-from .background import own_task
+from quorate.core.runtime.background import own_task
+from quorate.core.runtime.ports import Clock, Timer
+from quorate.core.runtime.timers import REPRIEVE_S, timeout
+
 from .early_reads import check_loop, read_ready, readers_of, with_data
-from .ports import Clock, Timer
-from .timers import REPRIEVE_S, timeout
 
 T = TypeVar("T")
 

@@ -26,13 +26,14 @@ from typing import Any, BinaryIO
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
 from zoneinfo import ZoneInfo
 
-from .background import own_task
+from quorate.core.runtime.background import own_task
+from quorate.core.runtime.ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
+
 from .fork_guard import FORK_GUARD
 from .green import green_threads
 from .hurry import PatientTimer
 from .loop_monitor import RealLoopMonitor
 from .patches import at_exit_of_forks, attribute_kept
-from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
 from .real_disk import RealDisk, sync_fd
 
 SOCKET_BUFFER_BYTES = 128 * 1024

@@ -1,6 +1,6 @@
 """The digests by which a node sees that a global has another value in a child process."""
 
-from quorate.core.runtime.read_globals import ReadGlobals
+from quorate.core.children.read_globals import ReadGlobals
 
 
 def digests_of(source):

@@ -13,8 +13,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from quorate.core import GenServer, GenStatem, ProcessConfig, ProcessNode, real_runtime
-from quorate.core.runtime import loop_monitor
-from quorate.core.runtime.loop_monitor import BlockReporter, calls_of
+from quorate.core.host import loop_monitor
+from quorate.core.host.loop_monitor import BlockReporter, calls_of
 from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from tests.core.nodes import LOOPS, A, B, World, run_on
 from tests.support import ManualClock

@@ -15,9 +15,10 @@ from contextlib import ExitStack, suppress
 from contextvars import Context
 from typing import NamedTuple
 
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.lifelines import LIFELINES, ROLL
+
 from . import guard
-from .fork_guard import FORK_GUARD
-from .lifelines import LIFELINES, ROLL
 
 PASSED = "QUORATE_FDS"  # in the environment
 KILL_S = 0.05  # the guard kills this long before the lease can end

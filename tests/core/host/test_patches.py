@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorate.core.runtime.patches import Patches
+from quorate.core.host.patches import Patches
 
 
 def ours(original):

@@ -15,7 +15,7 @@ from inspect import isasyncgen, isawaitable, iscoroutinefunction, isgenerator, u
 from types import FrameType, ModuleType
 from typing import Any, NamedTuple
 
-from .loop_monitor import frames_of
+from quorate.core.host.loop_monitor import frames_of
 
 IN_CHILD = "QUORATE_CHILD"  # in the environment
 SCRIPT = "__mp_main__"  # the name of the main script in a child, ours or one of `multiprocessing`

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.host.real_disk import RealDisk
 
 OTHER = 65534
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from quorate.core import RealClock
-from quorate.core.runtime.early_reads import check_loop
-from quorate.core.runtime.hurry import EXTRA_S, Allowance, Hurry, patience, result_of, subtask
+from quorate.core.host.early_reads import check_loop
+from quorate.core.host.hurry import EXTRA_S, Allowance, Hurry, patience, result_of, subtask
 
 
 class JumpingClock(RealClock):

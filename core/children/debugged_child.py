@@ -3,10 +3,11 @@
 import threading
 from typing import Any
 
-from .debugging import DebugClock
+from quorate.core.host.debugging import DebugClock
+from quorate.core.runtime.ports import Clock
+
 from .guarded_child import Launch, Starter
 from .interpreter import Interpreter
-from .ports import Clock
 
 
 class DebuggedChild(Interpreter):

@@ -29,16 +29,17 @@ from importlib import import_module
 from inspect import isbuiltin
 from typing import Any, NoReturn, cast
 
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.internals import lacking
+from quorate.core.host.libraries import is_library
+from quorate.core.runtime.ports import Clock
+from quorate.core.runtime.timers import timeout
+
 from . import guard
 from .debugged_child import DebuggedChild
-from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, Launch, Leased, Starter, unleased
-from .internals import lacking
 from .interpreter import Parent
-from .libraries import is_library
-from .ports import Clock
 from .program import Location, attribute, end_call
-from .timers import timeout
 
 REQUESTS = "QUORATE_FORKS"  # in the template's environment: the socket on which it is asked for forks
 REQUEST_BYTES, REQUEST_FDS = 256 * 1024, 253  # the latter is Linux's limit

@@ -19,7 +19,7 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from .safe_logger import SafeLogger
+from quorate.core.runtime.safe_logger import SafeLogger
 
 if TYPE_CHECKING:
     from psutil import Process

@@ -17,9 +17,10 @@ from contextlib import suppress
 from math import ceil
 from pathlib import Path
 
-from .fork_guard import FORK_GUARD
+from quorate.core.host.fork_guard import FORK_GUARD
+from quorate.core.host.lifelines import ROLL
+
 from .guard import process_exists
-from .lifelines import ROLL
 
 _ROLL = "QUORATE_ROLL"  # in the environment: its descriptor
 LOOK_S = 1.0  # between looks at the parent, in case that another process holds the pipe open

@@ -25,7 +25,7 @@ from re import Pattern
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from .libraries import is_installed, is_library
+from quorate.core.host.libraries import is_installed, is_library
 
 OBJECTS = 20_000  # that are compared
 MODULES = 100  # of libraries. A run that imports more should not do so again

@@ -26,7 +26,7 @@ from quorate.core import (
     raises,
     real_runtime,
 )
-from quorate.core.runtime.loop_monitor import RealLoopMonitor
+from quorate.core.host.loop_monitor import RealLoopMonitor
 from tests.core.conftest import Play
 from tests.core.nodes import LOOPS, A, World, run_on
 from tests.support import ManualClock, SeededEntropy, turns

@@ -19,9 +19,8 @@ from typing import Any, cast
 import pytest
 import uvloop
 
-from quorate.core.runtime import real, real_disk
-from quorate.core.runtime.ports import ServerTLS
-from quorate.core.runtime.real import (
+from quorate.core.host import real, real_disk
+from quorate.core.host.real import (
     RealClock,
     RealEntropy,
     RealNetwork,
@@ -30,7 +29,8 @@ from quorate.core.runtime.real import (
     read_file,
     real_runtime,
 )
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.host.real_disk import RealDisk
+from quorate.core.runtime.ports import ServerTLS
 from tests.support import run, turns
 
 Runner = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -548,7 +548,7 @@ def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
 HOLDER = """
 import sys
 from quorate.core.runtime.ports import ServerTLS
-from quorate.core.runtime.real import RealDisk
+from quorate.core.host.real import RealDisk
 lock = RealDisk(sys.argv[1]).lock()
 print("held", flush=True)
 sys.stdin.read()
@@ -625,7 +625,7 @@ FORKING = """
 import asyncio, os, sys
 import uvloop
 from quorate.core.runtime.ports import ServerTLS
-from quorate.core.runtime.real import RealDisk, RealNetwork
+from quorate.core.host.real import RealDisk, RealNetwork
 
 async def main(directory, port):
     network, lock = RealNetwork(), RealDisk(directory).lock()

@@ -19,10 +19,11 @@ from types import CodeType, FrameType
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from quorate.core.runtime.ports import Clock
+from quorate.core.runtime.safe_logger import LimitedLogger
+
 from .internals import expect
 from .patches import Patches
-from .ports import Clock
-from .safe_logger import LimitedLogger
 from .untold_forks import FORKS
 
 STACK_FRAMES_LIMIT = 30  # in a report
