@@ -1,1 +1,1 @@
-"""Access to the clock, the network, the disk and randomness."""
+"""The ports to the clock, the network, the disk and randomness, and what builds on them: timers, slices and loggers."""
