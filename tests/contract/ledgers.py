@@ -127,6 +127,11 @@ class DurableByCall(Ledger, quorate.Durable[Books]):
     async def add(self, id_):
         await self._enter(id_)
 
+    @quorate.reentrant
+    async def close_but_not_after_all(self, after_s):
+        """In any other method, the commit would retire it, and no task."""
+        await super().close_but_not_after_all(after_s)
+
     def read(self):
         self._act()
         return sorted(self.state.debits), sorted(self.state.credits)

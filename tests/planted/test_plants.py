@@ -563,7 +563,7 @@ def a_restart_has_a_higher_fence():
 
 
 def a_job_waits_for_its_state():
-    journal = AsyncMock()
+    journal = AsyncMock(write=lambda _: None)
     run(DurableRuntime.save(SimpleNamespace(loaded=lambda: journal, save_copy=AsyncMock())))
     return journal.written.await_count == 1
 

@@ -10,7 +10,14 @@ import pytest
 from quorate import Singleton
 from quorate.core import pack, unpack
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.due.reminder import ATTEMPTS, FIRST_DELAY_S, PAUSE_S, Reminder, ReminderStatus
+from quorate.registry.state.due.reminder import (
+    ATTEMPTS,
+    FIRST_DELAY_S,
+    PAUSE_S,
+    Reminder,
+    ReminderStatus,
+    statuses_of,
+)
 
 from .support import both, cluster, find, move, owner
 
@@ -24,11 +31,12 @@ class Timer(Singleton[None], name="timer"):
         await self.set_reminder(getattr(self, method), **when)
 
     async def statuses(self) -> list[tuple[str, int, str | None]]:
-        host = self._quorate_runtime.host()
-        return [
-            (one.state, one.attempts, one.error)
-            for one in await self._quorate_runtime.own_writes().statuses(host.key)
-        ]
+        runtime = self._quorate_runtime
+        if (in_state := runtime.state_reminders()) is not None:
+            found = statuses_of(await in_state.all())
+        else:
+            found = await runtime.own_writes().statuses(runtime.host().key)
+        return [(one.state, one.attempts, one.error) for one in found]
 
     async def pending(self) -> list[str]:
         return list(await self.list_reminders())
