@@ -20,17 +20,17 @@ UNSEEN: dict[Memory, int] = {}
 
 def take(memory: Memory, new: Snapshot, old: Snapshot | None, path: str) -> None:
     """Become the owner of what a place has gained between two snapshots."""
-    if memory.owner is not None and (values := mutables_in(new, ids_in([old]) if old else ())):
+    if memory.owner is not None and (values := mutables_in(new, old.ids() if old else ())):
         memory.owner.take(values, path)
 
 
 def leave(memory: Memory, old: Snapshot, new: Snapshot | None, path: str) -> None:
     """Note what a place has lost between two snapshots."""
-    if memory.owner is None or not (objects := old.objects()):
+    if memory.owner is None or not (before := old.ids()):
         return
-    staying = ids_in([new] if new else [])
-    if not staying.issuperset(map(id, objects)):
-        memory.outdated.leaving.append((old.without(staying), path))
+    staying = before & new.ids() if new else None
+    if staying != before:
+        memory.outdated.leaving.append((old.as_now(staying) if staying else old, path))
 
 
 def give_back(memory: Memory, added: Snapshot, path: str) -> None:
@@ -43,7 +43,7 @@ def unsaved(memory: Memory, most_rows: int | None = None) -> Iterator[tuple[Snap
     """The objects that have come to their places since the last `changes`."""
     for name, field in memory.fields.items():
         if not field.snapshot.matches(value := getattr(memory.instance, name, None)):
-            yield mutable_parts([value], ids_in([field.snapshot])), f"{STATE}.{name}"
+            yield mutable_parts([value], field.snapshot.ids()), f"{STATE}.{name}"
     for name, (table, rows, source) in memory.tables.items():
         if (new := getattr(memory.instance, name, None)) is not table:
             if type(new) is Table:
@@ -56,7 +56,7 @@ def unsaved(memory: Memory, most_rows: int | None = None) -> Iterator[tuple[Snap
                 yield mutable_parts([new]), source.path
         for key, value in list(islice(reversed(rows.touched.items()), most_rows)):
             if (row := source.known.get(key)) is None or not row.snapshot.matches(value):
-                yield mutable_parts([value], ids_in([row.snapshot] if row else [])), source.path
+                yield mutable_parts([value], row.snapshot.ids() if row else ()), source.path
 
 
 def take_unsaved(memory: Memory) -> None:

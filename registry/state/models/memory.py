@@ -140,7 +140,7 @@ class Memory:
         if self.objections.known:
             self.objections.known.clear()
         if self.outdated.leaving:  # first, because they may refer to rows
-            self.outdated.trim_leaving(self.unknown.by_id, self.snapshots())
+            self.outdated.trim_leaving(self.unknown.by_id, self.snapshots)
         if self.outdated:
             self.outdated.trim(self.unknown.by_id)
         for _, rows, source in self.tables.values():

@@ -7,7 +7,7 @@ Python does not tell whether a list was changed before or after it left the stat
 transaction ends, and is watched from then on.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from enum import Enum
 from typing import NamedTuple
 
@@ -53,7 +53,7 @@ class Outdated(dict[Snapshot, Origin]):
         """Watch the objects of the `former` snapshots as they are now, except those that are in the state."""
         live_ids = ids_in(live)
         for snapshot, path in former:
-            ids = ids_in([snapshot])
+            ids = snapshot.ids()
             rest = snapshot.without((ids & self._ids) | (ids & live_ids))
             if objects := rest.objects():
                 self[rest] = Origin(path, why)
@@ -68,8 +68,8 @@ class Outdated(dict[Snapshot, Origin]):
             return
         for snapshot in list(self):
             if not snapshot.changed_apart_from(ids) and (rest := snapshot.without(ids)) is not snapshot:
-                self._ids -= ids_in([snapshot])
-                self._ids |= ids_in([rest])
+                self._ids -= snapshot.ids()
+                self._ids |= rest.ids()
                 self[rest] = self.pop(snapshot)
 
     def changed(self, why: Why | None = None) -> list[Snapshot]:
@@ -93,7 +93,7 @@ class Outdated(dict[Snapshot, Origin]):
     def restore(self) -> None:
         """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
         for snapshot in self.changed():
-            if self._owner is not None and not self._owner.may_take(ids_in([snapshot])):
+            if self._owner is not None and not self._owner.may_take(snapshot.ids()):
                 self.accept(snapshot)
             else:
                 snapshot.restore()
@@ -109,10 +109,10 @@ class Outdated(dict[Snapshot, Origin]):
         for snapshot in list(self):
             if not snapshot.is_held(also_in) and snapshot.is_intact():
                 del self[snapshot]
-                self._ids -= ids_in([snapshot])
+                self._ids -= snapshot.ids()
                 disown(snapshot.objects())
 
-    def trim_leaving(self, also_in: Container[int], live: Iterable[Snapshot]) -> None:
+    def trim_leaving(self, also_in: Container[int], live: Callable[[], list[Snapshot]]) -> None:
         """Drop those that the program has let go of, or has only moved. It examines the older ones when they have doubled."""
         start = 0 if len(self.leaving) >= 2 * self._kept else self._examined
         new, self.leaving, live_ids = self.leaving[start:], self.leaving[:start], None
@@ -121,7 +121,7 @@ class Outdated(dict[Snapshot, Origin]):
             if not snapshot.is_held(also_in):
                 disown(snapshot.objects())
                 continue
-            live_ids = ids_in(live) if live_ids is None else live_ids
+            live_ids = ids_in(live()) if live_ids is None else live_ids
             if (snapshot := snapshot.without(live_ids)).objects():
                 self.leaving.append((snapshot, path))
         self._examined = len(self.leaving)

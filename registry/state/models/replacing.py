@@ -10,7 +10,6 @@ from .outdated import Why
 from .owners import SHARED
 from .reach import mutable_parts, private_copy
 from .records import assign
-from .snapshot import ids_in
 from .table import Table
 from .undo import set_mark
 from .unstorable import Unstorable
@@ -51,7 +50,7 @@ def _copy_in(memory: Memory, given: object) -> object:
     snapshot = mutable_parts([given], live)
     look_at_others(memory)
     tables = {id(getattr(given, name)) for name in memory.tables}
-    if not memory.owner.may_take((ids_in([snapshot]) | tables) - live):
+    if not memory.owner.may_take((snapshot.ids() | tables) - live):
         raise Unstorable(SHARED).at(STATE)
     new = private_copy(copy(given), memory.unknown, live)  # also of a frozen one, which a load assigns to
     memory.outdated.add([(snapshot, STATE)], Why.COPIED)

@@ -13,7 +13,6 @@ from .owners import disown
 from .reach import mutable_parts
 from .round_trip import RoundTrip
 from .saving import adopt_tables, has_assigned_table
-from .snapshot import ids_in
 from .table_field import TableField
 from .unknown import census
 
@@ -120,7 +119,7 @@ def forget_early(memory: Memory) -> Iterator[None]:
                         row.snapshot.restore()
                         if source.is_held(key, row):
                             source.known[key], rows.touched[key] = row, row.snapshot.value
-                memory.outdated.trim_leaving(memory.unknown.by_id, ())
+                memory.outdated.trim_leaving(memory.unknown.by_id, list)
             yield
     for originals in list(memory.originals.values()):
         for count, (name, key) in enumerate(list(originals), 1):
@@ -133,4 +132,4 @@ def forget_early(memory: Memory) -> Iterator[None]:
 
 def _undo_row(memory: Memory, value: object, row: Row | None, path: str) -> None:
     if row is None or not row.snapshot.matches(value):
-        give_back(memory, mutable_parts([value], ids_in([row.snapshot] if row else [])), path)
+        give_back(memory, mutable_parts([value], row.snapshot.ids() if row else ()), path)

@@ -84,7 +84,7 @@ class Snapshot:
 
     def without(self, ids: set[int]) -> "Snapshot":
         """If it has any of these objects, a snapshot of the others as they are now."""
-        return self if ids.isdisjoint(map(id, self.objects())) else self.as_now(ids)
+        return self if ids.isdisjoint(self.ids()) else self.as_now(ids)
 
     def as_now(self, ids: Container[int]) -> "Snapshot":
         """A new snapshot of its objects, apart from those with these ids."""
@@ -105,6 +105,9 @@ class Snapshot:
 
     def objects(self) -> list[Any]:
         return [*self.sequences, *self.dicts, *self.records, *self.slotted, *self.opaque]
+
+    def ids(self) -> set[int]:
+        return set(map(id, chain(self.sequences, self.dicts, self.records, self.slotted, self.opaque)))
 
     def matches(self, value: object) -> bool:
         """Whether this is the same value, and is certainly unchanged."""
@@ -206,7 +209,7 @@ class Snapshot:
             inner = Counter(inner) + Counter(
                 map(id, chain(objects, whole.members, (one.value for one in beside)))
             )
-        ignored = () if apart_from is None else ids_in([apart_from])
+        ignored = () if apart_from is None else apart_from.ids()
         for index, key in enumerate(list(map(id, objects))):
             own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
             own += key in OWNED
