@@ -60,6 +60,8 @@ class Durable(Singleton[Any], Generic[Model]):
                 self.state.cents -= cents
 
     * `state` is an instance of the model, and is changed in place. It is loaded before `take_over`.
+    * A write is saved, or its message fails, also through a variable from an earlier message. `self.state = new` takes a copy.
+      No other mutable constant may be put into the states of two objects.
     * Each message is one transaction, and so are `take_over` and callbacks such as `handle_info`. Any error undoes it, and the
       object goes on. Attributes other than `state` are not undone. See `quorate.commit` for a commit midway.
     * `cast`, `send`, `send_after`, `publish` and `retire` take effect with the commit.
