@@ -16,7 +16,8 @@ TABLE, UNKNOWN = "quorate.Table[Any, Any]", "Any = None"
 
 def schema_of(kind: type[Any]) -> Schema:
     """Raises `ConfigError`. Ask only when the class is used, because a base class may leave the model to its subclasses."""
-    if (schema := description_of(kind).schema) is not None:
+    schema: Schema | None = description_of(kind).schema
+    if schema is not None:
         return schema
     if kind._quorate_model is not None:
         raise ConfigError(

@@ -3,7 +3,7 @@
 import asyncio
 import json
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -475,7 +475,9 @@ def test_a_long_list_that_the_model_makes_too_large_is_refused_by_its_beginning(
     ],
 )
 def test_a_dry_run_knows_the_limits_of_the_store(states, rows, row_bytes, fits):
-    line = {"key": 1, "version": 0, "state": {f"part {at}": "x" * row_bytes for at in range(rows)}}
+    line = {"key": 1, "version": 0, "state": {f"part_{at}": "x" * row_bytes for at in range(rows)}}
+
+    class Wide(quorate.Durable[make_dataclass("Parts", [(name, str, "") for name in line["state"]])]): ...
 
     async def outcome(entities, dry_run):
         try:
@@ -485,11 +487,11 @@ def test_a_dry_run_knows_the_limits_of_the_store(states, rows, row_bytes, fits):
             return "refused"
 
     async def main():
-        async with Simulation(nodes=1, exports=[Plain], start=False) as sim:
+        async with Simulation(nodes=1, exports=[Wide], start=False) as sim:
             sim.configure("n1", states=states)
             sim.restart("n1")
             await sim.up("n1")
-            entities = sim.node("n1").entities(Plain)
+            entities = sim.node("n1").entities(Wide)
             return [await sim.start("n1", outcome(entities, dry_run)) for dry_run in (True, False)]
 
     assert simulate(main) == ["created" if fits else "refused"] * 2

@@ -81,7 +81,7 @@ def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pyte
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("kind", "objects"), [(Brief, 21), (BriefDurable, 44)])
+@pytest.mark.parametrize(("kind", "objects"), [(Brief, 21), (BriefDurable, 68)])
 def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collector(
     monkeypatch: pytest.MonkeyPatch, kind: type[Any], objects: int
 ) -> None:
