@@ -31,9 +31,9 @@ from quorate.registry.names.survey import NameSurvey
 from quorate.registry.records.drops import decode_drops
 from quorate.registry.records.job_records import RESULTS
 from quorate.registry.records.keys import DROPS, decode_name
+from quorate.registry.records.literals import text_of_name
 from quorate.registry.records.state_events import Drop
 from quorate.registry.records.statuses import PAUSED
-from quorate.registry.singletons.entities.literals import text_of_name
 
 from .monitoring.checks import ANSWER_S, call_on_loop
 from .monitoring.job_census import JobCensus, JobCounts

@@ -8,6 +8,7 @@ from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import StoryLine, StoryRecord
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 from quorate.jepsen_like.simulation.clock import EPOCH_S
+from quorate.registry.records.addresses import Address, describe
 from quorate.registry.records.keys import decode_name
 from quorate.registry.singletons.stories.story import (
     CAST,
@@ -23,7 +24,6 @@ from quorate.registry.singletons.stories.story import (
     Line,
     Story,
 )
-from quorate.registry.state.outbox.rows import Address, describe
 
 OBJECTS_LIMIT = 5000
 LINES_LIMIT = 3000  # of each object; the latest are kept

@@ -273,7 +273,7 @@ class SimLog:
         return self.node
 
     async def open(self, proposed: Identity | None) -> Identity:
-        wanted = bool(self.state_tables.script)
+        wanted = self.state_tables.are_wanted
         found = await self._ask("open", lambda tables: tables.open(proposed, state_tables=wanted))
         self.state_tables.opened(
             WHERE, has_column=self._server.tables.has_state_tables, is_founder=found == proposed
@@ -284,7 +284,7 @@ class SimLog:
         return await self._ask("exact_names", lambda tables: [self._server.name()])
 
     def tables_for_states(self) -> SimTables:
-        self.state_tables.make_with("simulated")
+        self.state_tables.are_wanted = True
         return SimTables(self._ask, self._clock, self._server.entropy, self.state_tables)
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:

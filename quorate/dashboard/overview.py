@@ -12,7 +12,7 @@ from typing import Any
 
 from quorate.core import ConfigError, QuorateError, RemoteError
 from quorate.operations.objects import Target
-from quorate.registry.singletons.entities.literals import key_in
+from quorate.registry.records.literals import key_in
 from quorate.registry.survey import NEW_NODE
 
 from .alarms import judged

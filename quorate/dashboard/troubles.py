@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from quorate.registry.singletons.entities.literals import key_in
+from quorate.registry.records.literals import key_in
 
 from .entities import Entities, Row
 from .jobs import FRESH_S, REST_S

@@ -15,6 +15,7 @@ from quorate.registry.records.directory import Directory
 from quorate.registry.records.drops import decode_drops
 from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED
 from quorate.registry.records.keys import DROPS, TROUBLES, encode_name, holds_singletons, is_partition
+from quorate.registry.records.literals import text_of_key
 from quorate.registry.records.state_events import Drop
 from quorate.registry.records.troubles import (
     CANCELLED,
@@ -35,7 +36,6 @@ from quorate.registry.records.troubles import (
     Trouble,
     decode_troubles,
 )
-from quorate.registry.singletons.entities.literals import text_of_key
 from quorate.registry.singletons.trouble_record import REFUSED
 
 from .job_census import JobCounts

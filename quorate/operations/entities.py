@@ -101,7 +101,7 @@ class EntityOperations:
 
     async def _keys(self, args: Any) -> object:
         """The cursor `after` is the number of a partition, and the last key that was listed of it."""
-        from quorate.registry.singletons.entities.literals import text_of_key
+        from quorate.registry.records.literals import text_of_key
 
         kind, prefix, after, limit = args
         coverage, limit = await self._coverage(kind), max(1, min(int(limit), PAGE_KEYS))
@@ -124,8 +124,8 @@ class EntityOperations:
         return {"keys": texts, "after": b"", "missing": _by_reason(missing)}
 
     async def _show(self, args: Any) -> object:
+        from quorate.registry.records.literals import key_in, text_of_key
         from quorate.registry.singletons.entities.contents import plain_state
-        from quorate.registry.singletons.entities.literals import key_in, text_of_key
 
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
@@ -150,8 +150,8 @@ class EntityOperations:
         }
 
     async def _export(self, args: Any) -> object:
+        from quorate.registry.records.literals import key_in
         from quorate.registry.singletons.entities.lines import line_of
-        from quorate.registry.singletons.entities.literals import key_in
 
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
@@ -185,7 +185,7 @@ class EntityOperations:
         return await asyncio.gather(*map(one, texts))
 
     async def _delete(self, args: Any) -> object:
-        from quorate.registry.singletons.entities.literals import key_in
+        from quorate.registry.records.literals import key_in
 
         kind, text = args
         coverage = await self._coverage(kind)

@@ -9,7 +9,7 @@ from typing import Any
 from quorate.core import NoProcess, Pid, ProcessNode, safe_repr, slices
 from quorate.members import Member
 from quorate.registry import Entry, Listed, Registry, Singletons, SingletonStatus
-from quorate.registry.singletons.entities.literals import text_of_name
+from quorate.registry.records.literals import text_of_name
 
 from .typed_names import name_meant
 

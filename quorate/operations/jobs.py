@@ -36,7 +36,7 @@ def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
 
 def plain_job(status: "JobStatus") -> dict[str, object]:
     """A status as plain values, with its times in ISO 8601."""
-    from quorate.registry.singletons.entities.literals import text_of_name
+    from quorate.registry.records.literals import text_of_name
 
     values = {one.name: getattr(status, one.name) for one in fields(status)}
     name = status.singleton if isinstance(status.singleton, str) else repr(status.singleton)

@@ -19,7 +19,7 @@ from quorate.registry.names.survey import (
     Sighting,
 )
 from quorate.registry.records.keys import WANTS, encode_name
-from quorate.registry.singletons.entities.literals import text_of_key
+from quorate.registry.records.literals import text_of_key
 from quorate.registry.survey import shown
 
 from . import inspection

@@ -3,10 +3,10 @@
 from collections.abc import Awaitable, Callable
 
 from quorate.registry import NotASingleton, Singletons
+from quorate.registry.records.addresses import Address
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import encode_name, entities_partition
-from quorate.registry.singletons.entities.literals import key_in
-from quorate.registry.state.outbox.rows import Address
+from quorate.registry.records.literals import key_in
 
 from .typed_names import name_meant
 

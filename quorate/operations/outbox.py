@@ -14,10 +14,11 @@ from typing import Any, TypeVar
 
 from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
 from quorate.registry import NotASingleton, SingletonError, Singletons
+from quorate.registry.questions import ATTEMPT_S, why_no_answer
+from quorate.registry.records.addresses import Address, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
-from quorate.registry.singletons.entities.coverage import ATTEMPT_S, why_no_answer
 from quorate.registry.state.outbox.post import SHOWN_BYTES, Post
-from quorate.registry.state.outbox.rows import Address, Unsent, describe, is_entity
+from quorate.registry.state.outbox.rows import Unsent
 
 from .pools import is_runner
 
@@ -181,7 +182,7 @@ def _shown(node: ProcessNode, arguments: bytes) -> Any:
 
 
 def _described(address: Address, one: Unsent, shown: Any, *, values: bool) -> Plain:
-    from quorate.registry.singletons.entities.literals import text_of_key, text_of_name
+    from quorate.registry.records.literals import text_of_key, text_of_name
 
     (shard, key), entity = address, is_entity(address)
     args, kwargs = shown if isinstance(shown, list) else (None, None)

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from quorate.registry.description import description_of
+from quorate.registry.records.addresses import Address
 from quorate.registry.singletons.custody.contents import objects_in
 from quorate.registry.singletons.custody.keeper import Keeper
 from quorate.registry.singletons.shards.ledger import Ledger, decoded, waits_since
-from quorate.registry.state.outbox.rows import Address
 from quorate.registry.survey import shown
 
 EVENTS_SHOWN = 20  # of one object

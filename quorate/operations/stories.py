@@ -9,8 +9,8 @@ from typing import Any
 
 from quorate.core import ProcessNode, QuorateError, Request, node_itself
 from quorate.registry import Singletons
-from quorate.registry.singletons.entities.coverage import why_no_answer
-from quorate.registry.state.outbox.rows import Address, describe
+from quorate.registry.questions import why_no_answer
+from quorate.registry.records.addresses import Address, describe
 
 from .pools import is_runner
 

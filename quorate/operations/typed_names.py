@@ -14,7 +14,7 @@ from quorate.core import EncodeError, TooLarge
 from quorate.core.runtime.escapes import printable
 from quorate.registry import SingletonError
 from quorate.registry.records.keys import decode_name, encode_name
-from quorate.registry.singletons.entities.literals import key_in, text_of_name
+from quorate.registry.records.literals import key_in, text_of_name
 
 
 def readings(text: str) -> list[object]:

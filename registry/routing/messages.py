@@ -37,6 +37,8 @@ from .route_machine import RoutedMessage
 MESSAGE = "(message)"  # the method that handles a plain message, in its turn
 RECONCILE = "(reconcile)"  # the one that offers parked state
 REMINDER = "(reminder)"  # the one that handles a reminder
+REENTRANT_REMINDER = REMINDER + " (reentrant)"
+WAKE = "(wake)"  # starts an object that has something due
 IMPORT = "(import)"  # the method that replaces the state of an entity
 DELETE = "(delete)"  # the one that deletes an entity
 ENTITY = "(entity)"  # the one that passes (key, method, args, kwargs) on to an entity

@@ -10,9 +10,8 @@ from quorate.core import sleep, timeout
 from quorate.registry.description import description_of
 from quorate.registry.placement.deploy_end import DeployEnds
 from quorate.registry.placement.identities import Identities
-from quorate.registry.records.members import Labels, Member, encode_member, member_key
+from quorate.registry.records.members import STATES_VERSION, Labels, Member, encode_member, member_key
 from quorate.registry.singletons.partitions.releases import releases_if_new
-from quorate.registry.state.stores import buckets
 
 from .admission import Admission
 from .comparison import compare, watch_others
@@ -142,7 +141,7 @@ class MemberRecord:
             since=0 if self._host.keeper.parking.any_aside else self.first_session,
             cordoned=self.cordoned,
             stopping=self.drained,
-            states_version=buckets.VERSION,
+            states_version=STATES_VERSION,
             library=self._library,
             hostname=self._hostname,
             process_id=self._process_id,

@@ -30,6 +30,7 @@ from quorate.registry.names.registration import Name, term_of
 from quorate.registry.objects.singleton import Singleton, check_singleton
 from quorate.registry.placement.identities import displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
+from quorate.registry.questions import CONCURRENCY, PATIENCE_S
 from quorate.registry.records.keys import (
     WANTS,
     PartitionName,
@@ -49,7 +50,6 @@ from quorate.registry.records.members import (
 )
 from quorate.registry.records.singleton_records import SingletonSpec, decode_spec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
-from quorate.registry.singletons.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.singletons.shards.site import HostConfig
 from quorate.registry.state.stores.homes import Opener
 from quorate.registry.state.stores.port import StateStore

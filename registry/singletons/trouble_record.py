@@ -9,12 +9,13 @@ from itertools import islice
 from math import inf
 
 from quorate.consensus import Delete, Put, StoreError
+from quorate.registry.records.addresses import Address, describe, is_entity
 from quorate.registry.records.keys import TROUBLES
 from quorate.registry.records.troubles import DROP, OUTBOX, REPEATED, Trouble, encode_troubles
+from quorate.registry.routing.outbox_calls import STILL_RUNNING
 from quorate.registry.singletons.shards.hangs import look_for_hangs
 from quorate.registry.singletons.shards.site import Site
-from quorate.registry.state.outbox.protocol import STILL_RUNNING
-from quorate.registry.state.outbox.rows import Address, Row, describe, is_entity
+from quorate.registry.state.outbox.rows import Row
 
 LOOK_S = 2.0
 RENEW_S = 15.0  # between two writes that only bring the counts up to date, for each ten members

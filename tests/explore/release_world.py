@@ -21,6 +21,7 @@ from quorate.consensus import Delete, Put, unchanged
 from quorate.consensus.state.commands import ExpireSessions, pack_txn
 from quorate.core import Pid
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.hint import Hint
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
     HAS_HINTS,
@@ -35,7 +36,6 @@ from quorate.registry.records.singleton_records import SingletonSpec, assignment
 from quorate.registry.singletons.partitions.partition_machine import Idle, PartitionMachine
 from quorate.registry.singletons.shards.lease import revision_of
 from quorate.registry.singletons.transactions import Transactions
-from quorate.registry.state.stores.hints import Hint
 from tests.registry.custody.support import plain_histories
 
 from .ownership_world import CODEC, Store

@@ -26,6 +26,7 @@ from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.objects.runtime import Runtime
+from quorate.registry.pending import Pending
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.singletons.shards.activation import Activation, Handed
 from quorate.registry.singletons.shards.fences import Fences
@@ -34,7 +35,6 @@ from quorate.registry.singletons.shards.policy import ON_DEMAND
 from quorate.registry.singletons.shards.shard import Shard
 from quorate.registry.singletons.shards.site import Site
 from quorate.registry.state.due import state_reminders
-from quorate.registry.state.stores.owned import Pending
 from quorate.registry.state.transactions import blocks
 from quorate.registry.state.transactions.journal import Journal
 

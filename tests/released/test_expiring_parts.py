@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.registry.objects.durable.kept_replies import expire_stored
-from quorate.registry.state.outbox.protocol import BEGUN, BY_CALL
+from quorate.registry.routing.outbox_calls import BEGUN, BY_CALL
 from quorate.registry.state.outbox.rows import Mark, decode_mark, encode
 from quorate.registry.state.stores.hints import EXPIRING
 from tests.registry.states.support import Database

@@ -31,7 +31,7 @@ from .postgres_line import Connection, Line
 from .postgres_lines import Lines, patiently
 from .postgres_schema import OUTDATED, WITNESS, creation, find, find_log, identify, quoted, upgrade
 from .postgres_url import read_url
-from .state_tables import COLUMN, StateTables
+from .state_tables import COLUMN, POSTGRES_CREATION, StateTables
 
 log = logging.getLogger("quorate.consensus")
 
@@ -206,7 +206,7 @@ class PostgresLog:
                     f"the database {self.where} has no store in the schema {schema}, but {witness} (process {process}). This "
                     "node waits for the restore. To begin with an empty store, stop that process"
                 )
-            script = creation(schema, proposed, self.state_tables.script)
+            script = creation(schema, proposed, POSTGRES_CREATION if self.state_tables.are_wanted else "")
             await line.run(lambda connection: connection.execute(script), writes=True)
         self._schema = schema
         return schema

@@ -21,7 +21,7 @@ from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Ide
 from .sqlite_connection import RESTART, SqliteConnection
 from .sqlite_cookie import cookie_beside
 from .sqlite_place import warn_of_reloader, why_not_local
-from .state_tables import COLUMN, NAMES, StateTables
+from .state_tables import COLUMN, NAMES, SQLITE_CREATION, StateTables
 
 if TYPE_CHECKING:
     from .bulk import Bulk
@@ -217,8 +217,8 @@ class SqliteLog:
                 "INSERT INTO quorate_head VALUES (?, ?, ?, ?, ?, 0, 0, 0)", [FORMAT, *identity, era, server]
             )
             database.execute(APPEND, [0, b"", era, server])
-            if self.state_tables.script and not database.execute(ANY_STATE_TABLE).fetchall():
-                for statement in self.state_tables.script.split(";"):
+            if self.state_tables.are_wanted and not database.execute(ANY_STATE_TABLE).fetchall():
+                for statement in SQLITE_CREATION.split(";"):
                     database.execute(statement)
                 database.execute(f"ALTER TABLE quorate_head ADD {COLUMN} INTEGER DEFAULT 1")
 

@@ -22,13 +22,12 @@ from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
 from quorate.registry.objects.entry import remind
 from quorate.registry.objects.former_arguments import former_digests
-from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE, REMINDER
+from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE, REENTRANT_REMINDER, REMINDER, WAKE
 from quorate.registry.routing.once import ONCE
-from quorate.registry.state.due.delivery import REENTRANT_REMINDER, Due
+from quorate.registry.routing.outbox_calls import DELIVER, Attempt
+from quorate.registry.state.due.delivery import Due
 from quorate.registry.state.due.state_reminders import StateReminders, StateRun
-from quorate.registry.state.due.waker import WAKE
 from quorate.registry.state.outbox.mail import has_mail
-from quorate.registry.state.outbox.protocol import DELIVER, Attempt
 from quorate.registry.state.outbox.receiver import MarkedDelivery
 from quorate.registry.state.transactions.journal import EXCLUSIVE, Journal
 from quorate.registry.state.transactions.messages import (

@@ -25,12 +25,13 @@ from quorate.core.goals import reachable
 from quorate.core.servers.replies import LATER, as_raised_in_caller
 from quorate.core.values.pid import NO_REPLY
 from quorate.registry.errors import ClaimLost
+from quorate.registry.records.hint import AHEAD_S, Hint
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
 from quorate.registry.state.due.reminder import LATEST
 from quorate.registry.state.outbox.post import can_save
 from quorate.registry.state.stores.buckets import REPLY
-from quorate.registry.state.stores.hints import AHEAD_S, EXPIRY, Hint
+from quorate.registry.state.stores.hints import EXPIRY
 from quorate.registry.state.transactions.callers import undo_for
 from quorate.registry.state.transactions.journal import Journal
 from quorate.registry.state.transactions.messages import Method, Unsaved

@@ -6,10 +6,9 @@ from typing import Any
 
 from quorate.core import CallRejected, NotCallable, QuorateError, reentrant, slices
 from quorate.core.processes.calls import Request
-from quorate.registry.routing.messages import decode_answer
-from quorate.registry.state.due.waker import WAKE
+from quorate.registry.routing.messages import WAKE, decode_answer
+from quorate.registry.routing.outbox_calls import CONFIRM, DELIVER, DROP, LIST, REFUSED, RETRY
 from quorate.registry.state.outbox.mail import Mail
-from quorate.registry.state.outbox.protocol import CONFIRM, DELIVER, DROP, LIST, REFUSED, RETRY
 from quorate.registry.state.outbox.refusals import Refused
 from quorate.registry.state.outbox.rows import Row, encode, is_of_deleted
 from quorate.registry.state.outbox.sender import AT_ONCE

@@ -17,22 +17,22 @@ from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
+from quorate.registry.objects.listener import ObjectListener
 from quorate.registry.objects.runtime import HostServices, LastSave, Runtime
 from quorate.registry.objects.typed_state import ModelView
 from quorate.registry.objects.versions import Versioned, require_readable, unmarked
 from quorate.registry.records.troubles import failure_in
+from quorate.registry.routing.messages import WAKE
 from quorate.registry.routing.once import ONCE
+from quorate.registry.routing.outbox_calls import REFUSED
 from quorate.registry.state.due import rows as reminder_rows
 from quorate.registry.state.due.agenda import Agenda
 from quorate.registry.state.due.state_reminders import StateReminders
-from quorate.registry.state.due.waker import WAKE
 from quorate.registry.state.outbox.delivery import Delivery
 from quorate.registry.state.outbox.mail import Mail, are_remains, has_mail
-from quorate.registry.state.outbox.protocol import REFUSED
 from quorate.registry.state.stores.remains import DORMANT, LEFT
 from quorate.registry.state.transactions.callers import SavedCaller
 from quorate.registry.state.transactions.journal import Journal
-from quorate.registry.state.transactions.listener import ObjectListener
 from quorate.registry.state.transactions.messages import handle
 from quorate.registry.state.transactions.outputs import GATE
 from quorate.registry.state.transactions.parts import FORMER, NO_ROWS, VERSION

@@ -21,6 +21,7 @@ from quorate.core.runtime.safe_logger import LOSS
 from quorate.core.runtime.window import Window
 from quorate.registry.logs import log_about
 from quorate.registry.placement.versions import version_order
+from quorate.registry.records.addresses import describe
 from quorate.registry.records.keys import HISTORIES, OWNERS, WANTS, decode_name, is_partition, noun_of
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import (
@@ -38,7 +39,6 @@ from quorate.registry.routing.messages import NoParkedState, ParkedStateOffer, P
 from quorate.registry.singletons.shards.lease import RETRY_S, revision_of
 from quorate.registry.singletons.shards.site import Site, some_singletons
 from quorate.registry.singletons.shards.tries import CROWDED, NOT_REFUSED, Tries
-from quorate.registry.state.outbox.rows import describe
 
 from .contents import objects_in
 from .deposits import Deposits

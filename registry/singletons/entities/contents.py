@@ -19,9 +19,9 @@ import msgpack
 from quorate.core import Code, Codec, DecodeError, pack, slices
 from quorate.registry.objects.versions import Versioned, unmarked, version_of
 from quorate.registry.records.keys import decode_name
+from quorate.registry.records.literals import text_of_key
 
 from .catalog import AT_ONCE, Look
-from .literals import text_of_key
 
 _CODEC = Codec()
 _SEQUENCES = (Code.TUPLE, Code.SET, Code.FROZENSET)

@@ -15,8 +15,9 @@ from itertools import islice
 from typing import Any
 
 from quorate.consensus import Store
-from quorate.core import CallTimeout, DecodeError, NoProcess, RemoteError, node_itself, sleep, timeout
+from quorate.core import DecodeError, NoProcess, node_itself, sleep, timeout
 from quorate.registry.errors import IncompleteListing
+from quorate.registry.questions import ATTEMPT_S, PATIENCE_S, why_no_answer
 from quorate.registry.records.keys import (
     MEMBERS,
     PARTITION,
@@ -32,10 +33,7 @@ from quorate.registry.records.members import Member, decode_member
 
 from .catalog import SERVICE, Catalog, KeyPage, Look
 
-CONCURRENCY = 32  # of the calls of `Entities.each`
-PATIENCE_S = 10.0  # for each partition: longer than a failover
 RETRY_S = 0.1
-ATTEMPT_S = 5.0  # after which a question goes to the present owner again; also longer, with more patience
 NO_SERVICE_S = 1.0  # for a node that does not know the question: it may be starting or stopping
 AHEAD = 12  # partitions that are asked concurrently
 NOTHING = KeyPage([], 0, 0, b"", "")
@@ -202,14 +200,3 @@ class Coverage:
 
     def _name(self, number: int) -> bytes:
         return encode_name(PartitionName(self.kind, number))
-
-
-def why_no_answer(node: str, error: Exception) -> str:
-    text = str(error)
-    if isinstance(error, TimeoutError | CallTimeout):
-        text = "no reply in time"
-    elif isinstance(error, RemoteError):
-        text = error.text or error.type_name
-    elif isinstance(error, NoProcess):
-        text = "it is stopping"
-    return f"{node} has not answered: {text or type(error).__name__}"

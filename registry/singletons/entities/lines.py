@@ -17,6 +17,7 @@ from quorate.core import Codec, DecodeError, pack, slices
 from quorate.core.values.frozendicts import raw
 from quorate.registry.objects.durable.declaration import schema_of
 from quorate.registry.records.keys import decode_name, encode_name
+from quorate.registry.records.literals import key_in, text_of_key
 from quorate.registry.state.models.layout import (
     LAYOUT_MARKS,
     ORDERS,
@@ -30,7 +31,6 @@ from quorate.registry.state.transactions.parts import FORMER, IMPORTED, VERSION,
 
 from .catalog import AT_ONCE, Look
 from .effort import Pace, require_storable
-from .literals import key_in, text_of_key
 from .tags import CODEC, TOO_DEEP, is_object, tagged, untagged
 from .validation import conformed, require_upgrades
 

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from quorate.consensus import Event, KeyValue, Store, Watch
 from quorate.core import Backlog, Clock, sleep, slices, timeout
 from quorate.registry.placement.identities import identity_of
+from quorate.registry.records.hint import IMMEDIATELY, Hint
 from quorate.registry.records.keys import (
     HAS_HINTS,
     PARTITION,
@@ -29,12 +30,12 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.singletons.shards.shard import Shard
-from quorate.registry.state.due.timetable import UNDER_WAY_S, Budget, Timetable
-from quorate.registry.state.stores.hints import FRONT, IMMEDIATELY, RESTORED, Hint
+from quorate.registry.state.stores.hints import FRONT, RESTORED
 from quorate.registry.state.stores.homes import Home
 from quorate.registry.state.stores.owned import Stores
 from quorate.registry.state.stores.records import LOSS, SETTING
 from quorate.registry.state.stores.tenancy import Tenancy
+from quorate.registry.timetable import UNDER_WAY_S, Budget, Timetable
 
 from .partition_machine import FOUND, PartitionMachine
 

@@ -14,7 +14,7 @@ from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.objects.runtime import Runtime, runtime_of
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.troubles import HANG, Failure, place_in
-from quorate.registry.state.due.waker import WAKE
+from quorate.registry.routing.messages import WAKE
 
 from .activation import Activation
 

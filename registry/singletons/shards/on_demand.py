@@ -20,8 +20,8 @@ from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.logs import failure_text
 from quorate.registry.records.keys import PARTITIONS, partition_named
 from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
+from quorate.registry.routing.outbox_calls import CONFIRM
 from quorate.registry.state.due.waker import Wake
-from quorate.registry.state.outbox.protocol import CONFIRM
 from quorate.registry.state.outbox.rows import after_deletion
 from quorate.registry.state.outbox.stored import confirms
 from quorate.registry.state.stores.remains import Edit

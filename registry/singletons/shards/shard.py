@@ -46,11 +46,11 @@ from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.records.state_events import Drop, Step
-from quorate.registry.routing.messages import IF_EXISTS
+from quorate.registry.routing.messages import IF_EXISTS, WAKE
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
 from quorate.registry.state.due.delivery import Deliveries, Due
 from quorate.registry.state.due.reminder import Reminder
-from quorate.registry.state.due.waker import WAKE, Wake, Waker
+from quorate.registry.state.due.waker import Wake, Waker
 from quorate.registry.state.stores.hints import EXPIRING
 from quorate.registry.state.stores.owned import Owned
 from quorate.registry.state.stores.records import Stored

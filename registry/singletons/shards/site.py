@@ -31,12 +31,12 @@ from quorate.registry.records.singleton_records import partition_spec
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.state.due.stock import ReminderStock
-from quorate.registry.state.due.timetable import Budget
 from quorate.registry.state.due.waker import wakes_of_node
 from quorate.registry.state.outbox.post import Post
 from quorate.registry.state.outbox.stored import report_removal
 from quorate.registry.state.stores.owned import Stores
 from quorate.registry.state.stores.port import StateStore
+from quorate.registry.timetable import Budget
 
 from .deadline import Deadline
 from .fitness import Fitness

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from math import inf
 
 from quorate.core import Backlog, Clock
-from quorate.registry.state.due.timetable import WAIT_S
+from quorate.registry.records.hint import Hint
 from quorate.registry.state.due.waker import REVIEW_S, Wake
 from quorate.registry.state.outbox.post import Post, Stalled
-from quorate.registry.state.stores.hints import Hint
+from quorate.registry.timetable import WAIT_S
 
 from .activation import Activation
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.core import Clock, ProcessNode
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.registry.errors import ClaimLost, SingletonError
+from quorate.registry.records.addresses import Address, describe
 from quorate.registry.routing.direct import MOVED
 from quorate.registry.routing.router import SingletonRef
 from quorate.registry.singletons.shards.activation import Activation
@@ -19,7 +20,6 @@ from quorate.registry.singletons.shards.lifecycle import DELETED, Stage
 from quorate.registry.singletons.shards.message import Message
 from quorate.registry.singletons.shards.shard import SAVED, Shard
 from quorate.registry.singletons.shards.site import ShardListener
-from quorate.registry.state.outbox.rows import Address, describe
 
 if TYPE_CHECKING:
     from .narrator import Narrator

@@ -7,7 +7,8 @@ The part may be early, but is never late or missing. It is made earlier in the t
 from collections.abc import Callable
 from math import inf
 
-from quorate.registry.state.stores.hints import DUE, IMMEDIATELY, Hint
+from quorate.registry.records.hint import IMMEDIATELY, Hint
+from quorate.registry.state.stores.hints import DUE
 from quorate.registry.state.transactions.journal import Journal
 
 _DUE_NOW = Hint(IMMEDIATELY).encode()

@@ -23,17 +23,17 @@ from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name, holds_singletons, partition_named
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
 from quorate.registry.routing import messages
+from quorate.registry.routing.messages import REENTRANT_REMINDER
 from quorate.registry.state.transactions.way import Way, running_way
+from quorate.registry.timetable import SET_S, Budget, Timetable
 
 from .reminder import ATTEMPTS, MAX_DELAY_S, OWED, Following, Reminder
-from .timetable import SET_S, Budget, Timetable
 
 LOG_EACH = 60  # of the tries to call a method that is missing, so about once an hour
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait
 ERROR_CHARS = 200
 # For how long a failing reminder stays a trouble after its next time, if nothing more is heard of it; and one that is given up.
 UNHEARD_S, GIVEN_UP_S = 1.5 * MAX_DELAY_S, 3600.0
-REENTRANT_REMINDER = messages.REMINDER + " (reentrant)"
 IN_TURN_S = 2.0  # after which a `@reentrant` method that holds up its object is warned of
 DECLARED = "declared "  # before the type of such an error, in a trouble
 

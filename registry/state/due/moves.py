@@ -12,8 +12,9 @@ from itertools import groupby
 from typing import NamedTuple, Protocol
 
 from quorate.core import QuorateError, slices
+from quorate.registry.pending import Pending
 from quorate.registry.state.stores.hints import DUE
-from quorate.registry.state.stores.owned import Owned, Pending, Save
+from quorate.registry.state.stores.owned import Owned, Save
 from quorate.registry.state.stores.port import Changes
 from quorate.registry.state.stores.remains import LEFT, MAIL
 from quorate.registry.state.transactions.parts import Parts

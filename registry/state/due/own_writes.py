@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 
 from quorate.core import Clock
-from quorate.registry.state.stores.owned import Pending
+from quorate.registry.pending import Pending
 
 from .delivery import Deliveries, running_reminder
 from .reminder import (

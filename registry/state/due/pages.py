@@ -15,7 +15,8 @@ from math import floor, log2
 from struct import Struct
 
 from quorate.core import slices
-from quorate.registry.state.stores.hints import EXPIRING, FLUSHED, HINT_BYTES, Front, Hint
+from quorate.registry.records.hint import HINT_BYTES, Hint
+from quorate.registry.state.stores.hints import EXPIRING, FLUSHED, Front
 from quorate.registry.state.stores.owned import Owned
 
 FAR_S = 600.0

@@ -12,7 +12,7 @@ from typing import Literal
 
 from quorate.core import TooLarge, backoff_s, pack, unpack
 from quorate.hashing import hash64
-from quorate.registry.state.stores.hints import AHEAD_S, Hint
+from quorate.registry.records.hint import AHEAD_S, Hint
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
 # Before the repetitions of an interrupted one; each may be up to twice as long. The first death is seldom the reminder's fault.

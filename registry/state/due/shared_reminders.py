@@ -10,7 +10,8 @@ from dataclasses import replace
 from functools import partial
 
 from quorate.core import TooLarge, pack, slices
-from quorate.registry.state.stores.owned import Owned, Pending
+from quorate.registry.pending import Pending
+from quorate.registry.state.stores.owned import Owned
 from quorate.registry.state.transactions.journal import Journal
 
 from .delivery import UNDER_WAY, Deliveries

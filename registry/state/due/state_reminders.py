@@ -11,7 +11,7 @@ from typing import cast
 
 from quorate.core import slices
 from quorate.hashing import hash64
-from quorate.registry.state.stores.hints import Hint
+from quorate.registry.records.hint import Hint
 from quorate.registry.state.transactions.blocks import transaction
 from quorate.registry.state.transactions.journal import Journal
 from quorate.registry.state.transactions.transaction_machine import Transaction

@@ -10,7 +10,8 @@ from contextlib import suppress
 from typing import Protocol
 
 from quorate.core import QuorateError
-from quorate.registry.state.stores.owned import Pending, Stores
+from quorate.registry.pending import Pending
+from quorate.registry.state.stores.owned import Stores
 from quorate.registry.state.stores.reminder_place import IN_STATES
 
 UNASKED = 12  # ownerships that load concurrently although no message waits for it

@@ -2,7 +2,7 @@
 
 from heapq import heapify, heappop, heappush
 
-from quorate.registry.state.stores.hints import Hint
+from quorate.registry.records.hint import Hint
 
 from .reminder import Reminder
 

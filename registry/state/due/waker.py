@@ -13,12 +13,11 @@ from dataclasses import dataclass
 from math import inf
 
 from quorate.core import Backlog, Clock, QuorateError, Timer, backoff_s
-from quorate.registry.state.stores.hints import DUE, EXPIRING, Hint
+from quorate.registry.records.hint import Hint
+from quorate.registry.state.stores.hints import DUE, EXPIRING
 from quorate.registry.state.stores.owned import Owned, Stores
+from quorate.registry.timetable import Budget, Timetable
 
-from .timetable import Budget, Timetable
-
-WAKE = "(wake)"  # the method that handles a `Wake`
 UNDER_WAY = 64  # objects that a node wakes concurrently
 REVIEW_S = 5.0
 TIDY_S = 5.0  # after which hints follow their states, so that many changes share a write

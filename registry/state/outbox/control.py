@@ -4,11 +4,12 @@ from typing import Any
 
 from quorate.core import NotCallable, Ref
 from quorate.core.servers.late_calls import Variant
+from quorate.registry.records.addresses import is_entity
 from quorate.registry.routing.messages import ENTITY, IF_EXISTS
+from quorate.registry.routing.outbox_calls import DROP, LIST, RETRY
 from quorate.registry.routing.router import SingletonRef
 
-from .protocol import DROP, LIST, RETRY
-from .rows import Unsent, decode_row, is_entity
+from .rows import Unsent, decode_row
 
 
 async def unsent(ref: Ref[Any]) -> list[Unsent]:

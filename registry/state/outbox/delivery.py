@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any
 from quorate.core import CallerError, CallRejected, Codec, DecodeError, From, NotCallable
 from quorate.core.servers.replies import as_raised_in_caller
 from quorate.registry.routing.messages import encode_failure
+from quorate.registry.routing.outbox_calls import MAX_TIMEOUT_S, STILL_RUNNING, UNMARKED, Answer, Attempt
 from quorate.registry.state.transactions.way import Way, running_way
 
 from .post import Post
-from .protocol import MAX_TIMEOUT_S, STILL_RUNNING, UNMARKED, Answer, Attempt
 from .rows import key_of
 
 if TYPE_CHECKING:

@@ -10,11 +10,10 @@ from quorate.core import GenServer, TooLarge
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.signatures import signature
 from quorate.registry.description import Description, description_of
+from quorate.registry.records.addresses import Address, describe, is_entity
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import entities_partition, partition_named
-
-from .protocol import DELIVER, REFUSED
-from .rows import Address, describe, is_entity
+from quorate.registry.routing.outbox_calls import DELIVER, REFUSED
 
 if TYPE_CHECKING:
     from quorate.registry.state.transactions.journal import Journal

@@ -11,8 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from quorate.core import NotCallable, Pid, timeout
+from quorate.registry.records.addresses import Address, is_entity
+from quorate.registry.records.hint import IMMEDIATELY
 from quorate.registry.state.due.agenda import Agenda
-from quorate.registry.state.stores.hints import IMMEDIATELY
 from quorate.registry.state.stores.remains import LEFT, MAIL
 from quorate.registry.state.transactions.journal import Journal
 from quorate.registry.state.transactions.parts import Parts
@@ -20,7 +21,7 @@ from quorate.registry.state.transactions.transaction_machine import Transaction
 
 from .post import Post
 from .receiver import Receiver
-from .rows import MARKS, ROWS, Address, decode_mark, is_entity, mark_part
+from .rows import MARKS, ROWS, decode_mark, mark_part
 from .sender import Sender
 
 FINISH_S = 1.0  # for which a singleton that retires waits, so that its name is usually free afterwards

@@ -13,7 +13,18 @@ from itertools import islice
 
 from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
 from quorate.core.servers.repeats import STORED
+from quorate.registry.records.addresses import Address, is_entity
 from quorate.registry.routing.messages import encode_failure
+from quorate.registry.routing.outbox_calls import (
+    BEGUN,
+    BY_CALL,
+    DONE,
+    STILL_RUNNING,
+    TICKET,
+    TOUCH,
+    Answer,
+    Attempt,
+)
 from quorate.registry.state.stores.losses import NO_PART
 from quorate.registry.state.stores.owned import CLAIM_ID_BYTES
 from quorate.registry.state.stores.remains import LEFT, WANTED
@@ -25,9 +36,8 @@ from quorate.registry.state.transactions.way import running_way
 
 from .delivery import Delivery
 from .post import Post, can_save, touch
-from .protocol import BEGUN, BY_CALL, DONE, STILL_RUNNING, TICKET, TOUCH, Answer, Attempt
 from .receiver_machine import ReceiverMachine, Verdict
-from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, is_of_deleted, mark_part
+from .rows import MARKS, Mark, decode_mark, encode, is_of_deleted, mark_part
 from .sender import Sender
 
 MARKS_LIMIT = 256

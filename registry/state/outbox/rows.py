@@ -16,15 +16,12 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from quorate.core import DecodeError, pack, unpack
-from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons
+from quorate.registry.records.addresses import Address, describe
 from quorate.registry.records.singleton_records import true_partition
 from quorate.registry.state.stores.remains import MAIL
 
 VERSION = 1
 ROWS, MARKS = MAIL, MAIL + b"-from"
-
-Address = tuple[bytes, bytes]
-"""The name of a shard, and an object's key in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,13 +129,3 @@ def mark_part(stream: bytes) -> bytes:
 
 def key_of(stream: bytes, number: int) -> str:
     return f"{stream[:12].hex()}-{number}"
-
-
-def is_entity(address: Address) -> bool:
-    return bool(address[1]) and not holds_singletons(address[0])
-
-
-def describe(address: Address) -> str:
-    shard, name = decode_name(address[0]), decode_name(address[1] or address[0])
-    kind = shard.kind if isinstance(shard, PartitionName) and is_entity(address) else "singleton"
-    return f"{kind} {name!r:.100}"

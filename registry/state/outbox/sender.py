@@ -18,17 +18,27 @@ from quorate.core.runtime.window import Window
 from quorate.core.servers.repeats import STORED
 from quorate.core.values.text import exception_parts
 from quorate.registry.errors import OutboxFull, PartlyDone, Retry
+from quorate.registry.objects.deliveries import count_as_crash
+from quorate.registry.records.addresses import Address, describe
+from quorate.registry.records.hint import IMMEDIATELY
 from quorate.registry.routing.messages import decode_answer
+from quorate.registry.routing.outbox_calls import (
+    DONE,
+    MAX_TIMEOUT_S,
+    REFUSED,
+    STILL_RUNNING,
+    TICKET,
+    UNMARKED,
+    Answer,
+)
 from quorate.registry.state.due.agenda import Agenda
-from quorate.registry.state.stores.hints import IMMEDIATELY
 from quorate.registry.state.stores.losses import NO_PART
 from quorate.registry.state.transactions.journal import Journal
-from quorate.registry.state.transactions.way import count_as_crash, running_way
+from quorate.registry.state.transactions.way import running_way
 
 from .attempts import Anchor, deliver, outcome_of
 from .post import SHOWN_BYTES, Post, Stalled, can_save
-from .protocol import DONE, MAX_TIMEOUT_S, REFUSED, STILL_RUNNING, TICKET, UNMARKED, Answer
-from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
+from .rows import ROWS, Row, decode_row, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
 
 LIMIT, LIMIT_BYTES = 10_000, 16 * 1024 * 1024

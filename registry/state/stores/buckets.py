@@ -26,10 +26,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, VALUE_LIMIT_BYTES, Delete, KeyValue, Op, Put
 from quorate.core import DecodeError, TooLarge, pack, unpack
 from quorate.hashing import hash64
+from quorate.registry.records.members import STATES_VERSION
 
 from .port import Changes
 
-VERSION = 3
+VERSION = STATES_VERSION
 BUCKETS = 64  # another number would lose parts
 LARGE_BYTES = 1024  # a smaller bucket costs no more than a row
 ROWS_LIMIT = 32

@@ -12,9 +12,7 @@ The part `EXPIRY` says when kept replies have to go, which starts no entity. It 
 
 from collections.abc import Iterable, Mapping
 from itertools import islice
-from math import inf
-from struct import Struct
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from .port import Changes
 
@@ -28,35 +26,6 @@ RESTORED = (
     b"restored"  # in the record `HAS_HINTS`: the partition may have hints that the coordination store lacks
 )
 FLUSHED = 100  # hints in one write
-IMMEDIATELY = 0.0  # a time that has come on every clock, which "now" has not
-AHEAD_S = 60.0  # by which a record may be ahead of this node's clock unnoticed
-
-VERSION = 1
-_FORMAT = Struct(">Bdd")
-HINT_BYTES = _FORMAT.size
-
-
-class Hint(NamedTuple):
-    """A time in seconds since 1970. If it is the end of a duration, it was `longest_s` seconds away when it was stored."""
-
-    at: float
-    longest_s: float = inf
-
-    def encode(self) -> bytes:
-        """Bytes that sort as the times do."""
-        return _FORMAT.pack(VERSION, max(0.0, self.at), max(0.0, self.longest_s))
-
-    @staticmethod
-    def decode(data: bytes) -> "Hint":
-        """A hint of an unknown version is due, because a hint may always be early."""
-        return Hint(*_FORMAT.unpack_from(data)[1:]) if data[0] == VERSION else Hint(0.0)
-
-    def is_ahead(self, now: float) -> bool:
-        """Whether it was stored by a clock that was far ahead of this one. Only the object can correct it."""
-        return self.at - now > self.longest_s + AHEAD_S
-
-    def left_s(self, now: float) -> float:
-        return 0.0 if self.is_ahead(now) else min(self.at - now, self.longest_s)
 
 
 def earlier(one: bytes | None, other: bytes | None) -> bytes | None:

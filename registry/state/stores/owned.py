@@ -32,7 +32,7 @@ from functools import partial
 from hashlib import blake2b
 from math import inf
 from operator import call
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol, TypeVar
 
 from quorate.consensus import (
     Compare,
@@ -54,6 +54,7 @@ from quorate.core.runtime.slices import Overtime
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.grace import jeopardy_over
 from quorate.registry.lease_time import LeaseTime
+from quorate.registry.pending import Pending
 from quorate.registry.records.batcher import UNDER_WAY, Batcher
 from quorate.registry.records.keys import (
     HAS_HINTS,
@@ -240,19 +241,6 @@ class Stores:
                 _text(error),
                 extra=Subject(None, decode_name(name)).fields(),
             )
-
-
-@dataclass(eq=False, slots=True)
-class Pending(Generic[T]):
-    """An operation that goes on whether or not anybody awaits its result."""
-
-    _future: "asyncio.Future[T | Exception]"
-
-    async def result(self) -> T:
-        outcome = self._future.result() if self._future.done() else await asyncio.shield(self._future)
-        if isinstance(outcome, Exception):
-            raise outcome
-        return outcome
 
 
 @dataclass(eq=False, slots=True)

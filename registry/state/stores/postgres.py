@@ -25,6 +25,7 @@ from quorate.consensus.engines.sql.postgres_line import Connection
 from quorate.consensus.engines.sql.postgres_lines import Lines, patiently
 from quorate.consensus.engines.sql.postgres_schema import entrance, find, identify, quoted
 from quorate.consensus.engines.sql.postgres_url import PostgresUrl, read_url
+from quorate.consensus.engines.sql.state_tables import POSTGRES_CREATION, PRIMARY_KEY
 
 from . import postgres_schema as sql
 from .checked import LOWEST, CheckedStore, must_exist, why_left_out
@@ -223,7 +224,7 @@ class PostgresStates(CheckedStore):
         if (
             not exists and not self._has_seen_tables
         ):  # a role that may not create tables can use existing ones
-            await connection.execute(entrance(schema) + sql.CREATION)
+            await connection.execute(entrance(schema) + POSTGRES_CREATION)
         self._has_seen_tables = True
         if not (await connection.fetch(sql.COMPLETE, schema))[0][0]:
             return ""
@@ -288,5 +289,5 @@ async def _add_primary_key(connection: Connection, schema: str, table: str) -> N
     log.warning(
         "the table %s did not get a primary key: %s. To add the key, which makes all writes wait, run as its owner: "
         "ALTER TABLE %s %s, REPLICA IDENTITY DEFAULT",
-        *(table, why, f"{quoted(schema)}.{table}", sql.PRIMARY_KEY),
+        *(table, why, f"{quoted(schema)}.{table}", PRIMARY_KEY),
     )

@@ -9,30 +9,10 @@ Each statement names its schema, because a pooler keeps no search path.
 from functools import lru_cache
 
 from quorate.consensus.engines.sql.postgres_schema import DURABLY
+from quorate.consensus.engines.sql.state_tables import IN_SCHEMA, PRIMARY_KEY
 
-# Logical replication needs primary keys, and an index of hashes cannot be one. So each table gets a column for that alone. Earlier
-# versions go on working, because it comes last and has a default.
-PRIMARY_KEY = "ADD id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
-TABLES = """
-SELECT relname FROM pg_class WHERE relname IN ('quorate_fences', 'quorate_parts')
-AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
-"""
-WITHOUT_IDENTITY = f"""{TABLES} AND relreplident = 'd'
+WITHOUT_IDENTITY = f"""{IN_SCHEMA} AND relreplident = 'd'
 AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisprimary)
-"""
-# Names may be longer than an entry of an index, so their hashes are indexed. The lock keeps nodes that begin together apart.
-# If only some of this exists, a restore is making the rest.
-CREATION = f"""
-SELECT pg_advisory_xact_lock(hashtext('quorate_parts'));
-DO $$ BEGIN
-    IF EXISTS ({TABLES.replace("$1", "current_schema()")}) THEN RETURN; END IF;
-    CREATE TABLE quorate_fences (owner bytea NOT NULL, fence text COLLATE "C" NOT NULL);
-    CREATE TABLE quorate_parts (owner bytea NOT NULL, key bytea NOT NULL, part bytea NOT NULL, value bytea NOT NULL);
-    ALTER TABLE quorate_fences {PRIMARY_KEY};
-    ALTER TABLE quorate_parts {PRIMARY_KEY};
-    CREATE UNIQUE INDEX quorate_fences_index ON quorate_fences (sha256(owner));
-    CREATE UNIQUE INDEX quorate_parts_index ON quorate_parts (sha256(owner), sha256(key), sha256(part));
-END $$
 """
 REWRITE_BYTES = 32 * 1024 * 1024  # of a table with its indexes; all writes wait while it is rewritten
 # One statement, so a paused node holds no lock. It is for one table, because reads and writes lock the two in opposite orders.
@@ -53,7 +33,7 @@ DO $$ DECLARE one name; BEGIN
     END LOOP;
 END $$
 """
-WITH_FULL_IDENTITY = f"{TABLES} AND relname = $2 AND relreplident = 'f'"
+WITH_FULL_IDENTITY = f"{IN_SCHEMA} AND relname = $2 AND relreplident = 'f'"
 
 # $1 is the schema. The catalog is read with the snapshot of the rows.
 COMPLETE = """

@@ -3,8 +3,9 @@
 from collections.abc import Callable, Mapping
 
 from quorate.core import slices
+from quorate.registry.records.hint import IMMEDIATELY, Hint
 
-from .hints import DUE, IMMEDIATELY, Hint
+from .hints import DUE
 from .port import PARTS_AT_ONCE, Erasure
 
 MAIL = b"\0mail"  # begins each such part

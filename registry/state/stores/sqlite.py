@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite_connection import MEMORY, SqliteConnection, SqliteProblem, Work
 from quorate.consensus.engines.sql.sqlite_place import warn_of_reloader, why_not_local
+from quorate.consensus.engines.sql.state_tables import SQLITE_CREATION
 from quorate.core import ConfigError
 from quorate.core.runtime.background import own_task
 
@@ -25,14 +26,7 @@ State = tuple[Fence | None, dict[bytes, bytes]]
 READS_AT_ONCE, CLAIMS_AT_ONCE = 16, 120
 
 TABLES = "SELECT name FROM sqlite_master WHERE name IN ('quorate_fences', 'quorate_parts')"
-SCHEMA = """
-BEGIN IMMEDIATE;
-CREATE TABLE IF NOT EXISTS quorate_fences (owner BLOB PRIMARY KEY, fence TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS quorate_parts (
-    owner BLOB, key BLOB, part BLOB, value BLOB NOT NULL, PRIMARY KEY (owner, key, part)
-);
-COMMIT;
-"""
+SCHEMA = f"BEGIN IMMEDIATE; {SQLITE_CREATION}; COMMIT;"
 # Writes are staged in the connection's memory, which needs no lock. `STORE` then makes them all in one statement.
 STAGE = """
 PRAGMA temp.auto_vacuum = FULL;

@@ -10,7 +10,6 @@ from quorate.consensus.engines.sql.postgres_schema import ERA, ERA_IS_OPEN, find
 
 from .port import StateWrite
 from .postgres import PostgresStates
-from .postgres_schema import CREATION
 
 
 class PostgresTables(PostgresStates):
@@ -22,7 +21,7 @@ class PostgresTables(PostgresStates):
         super().__init__(log.given_url, log.lines.connector.password, log)
         self.where = where
         self._log = log
-        log.state_tables.make_with(CREATION)
+        log.state_tables.are_wanted = True
 
     def _present_condition(self) -> str:
         """After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.

@@ -2,13 +2,11 @@
 
 from quorate.consensus.engines.sql.sqlite import SqliteLog
 
-from .sqlite import SCHEMA, SqliteStates
-
-CREATION = ";".join(one for one in SCHEMA.split(";") if "CREATE" in one)  # without its own transaction
+from .sqlite import SqliteStates
 
 
 class SqliteTables(SqliteStates):
     def __init__(self, log: SqliteLog, where: str) -> None:
         super().__init__(log.path)
         self.where = where
-        log.state_tables.make_with(CREATION)
+        log.state_tables.are_wanted = True

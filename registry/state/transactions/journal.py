@@ -18,9 +18,9 @@ from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CURRENT_PID, current_call_chain
 from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.listener import Ended, ObjectListener
 from quorate.registry.state.stores.owned import Loaded, Owned, Save
 
-from .listener import Ended, ObjectListener
 from .parts import AT_ONCE, Changes, EarlierParts, Parts
 from .transaction_machine import (
     Effect,

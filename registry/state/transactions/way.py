@@ -4,20 +4,16 @@
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from quorate.core import CallRejected, Exit, RemoteError
 from quorate.core.servers.replies import expected_in, for_the_caller
 from quorate.core.values.text import exception_parts
 from quorate.registry.errors import Retry
+from quorate.registry.objects.deliveries import RUNNING_WAY, count_as_repeated
 
 if TYPE_CHECKING:
     from .transaction_machine import Transaction
-
-# It is emptied at the end of the method, because tasks may keep their context for ever.
-_RUNNING: ContextVar[Sequence["Way"]] = ContextVar("quorate_way", default=())
-_LISTED = "_quorate_listed"
 
 
 class Postponed(CallRejected):
@@ -45,7 +41,7 @@ class Way:
         self.message = message
         if (reply := await self.admit()) is not None:
             return reply
-        _RUNNING.set(running := [self])
+        RUNNING_WAY.set(running := [self])
         if message is not None:
             message.before_write = self.commits_midway
         try:
@@ -69,7 +65,7 @@ class Way:
                 return await self.refused(told)
             if self.repeats and not self.completed:
                 if self.is_own and retry is None and isinstance(error, Exception):
-                    vars(error)[_LISTED] = True
+                    count_as_repeated(error)
                 await self.failed(retry or error)
             if retry is None:
                 raise
@@ -104,7 +100,7 @@ class Way:
 
 
 def running_way() -> Way | None:
-    return next(iter(_RUNNING.get()), None)
+    return next(iter(RUNNING_WAY.get()), None)
 
 
 def delivery_attempt() -> int:
@@ -120,13 +116,3 @@ def asks_for_retry(error: BaseException) -> bool:
     """Whether the running delivery ends with a `Retry`."""
     repeats = (way := running_way()) is not None and way.repeats
     return type(error) is Postponed or (repeats and isinstance(expected_in(error, (Retry,)), Retry))
-
-
-def is_repeated(error: BaseException) -> bool:
-    """Whether it has failed a reminder, or a message of an object to itself. Then operators see only the trouble of that. Ask once."""
-    return bool(vars(error).pop(_LISTED, False))
-
-
-def count_as_crash(error: BaseException) -> None:
-    """Have operators see it as a crash, although its message is repeated."""
-    vars(error).pop(_LISTED, None)

@@ -10,12 +10,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
-from quorate.consensus.engines.sql.state_tables import PREPARED
+from quorate.consensus.engines.sql.state_tables import POSTGRES_CREATION, PREPARED
 from quorate.registry.records.keys import encode_name, possible_partitions
 from quorate.registry.state.models.declared import Declared, Node, Types
 from quorate.registry.state.models.layout import ORDERS, row_part
 from quorate.registry.state.stores.hints import DUE
-from quorate.registry.state.stores.postgres_schema import CREATION
 from quorate.registry.state.stores.remains import LEFT, MAIL
 from quorate.registry.state.transactions.parts import VERSION
 
@@ -175,7 +174,7 @@ IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = {_text(schema)} AND tabl
     IF to_regnamespace({_path(schema)}) IS NULL THEN CREATE SCHEMA {_name(schema)}; END IF;
     one := current_setting('search_path');
     PERFORM set_config('search_path', {_path(schema)}, true);
-    EXECUTE $tables${CREATION}$tables$;
+    EXECUTE $tables${POSTGRES_CREATION}$tables$;
     COMMENT ON TABLE quorate_fences IS {_text(PREPARED)};
     PERFORM set_config('search_path', one, true);
     RAISE NOTICE USING MESSAGE = {_text(f"the schema {schema} {_NEW_TABLES}")};

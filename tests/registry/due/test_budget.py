@@ -10,8 +10,8 @@ from quorate import Singleton
 from quorate.core import Backlog
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.state.due import stock
-from quorate.registry.state.due.timetable import GROWTH, HELD_S, LATE_S, LEAST, MOST, Budget, Timetable
 from quorate.registry.state.stores.owned import Owned
+from quorate.registry.timetable import GROWTH, HELD_S, LATE_S, LEAST, MOST, Budget, Timetable
 
 from .support import deploy, seen
 
@@ -74,7 +74,7 @@ def test_on_a_loop_that_is_always_busy_slow_items_still_begin_at_a_steady_rate()
 
 @pytest.mark.long
 def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy(monkeypatch):
-    monkeypatch.setattr("quorate.registry.state.due.timetable.HELD_S", 1.0)
+    monkeypatch.setattr("quorate.registry.timetable.HELD_S", 1.0)
 
     async def main():
         crowd = Crowd(*[400] * 100)
@@ -135,5 +135,5 @@ def test_the_partitions_of_a_node_take_turns_and_no_call_or_slow_method_waits_fo
 
     real, under_way, concurrent = getattr(Owned, step), [], []
     monkeypatch.setattr(stock, "UNASKED", 2)
-    monkeypatch.setattr("quorate.registry.state.due.timetable.MOST", 2)
+    monkeypatch.setattr("quorate.registry.timetable.MOST", 2)
     simulate(main)

@@ -1,9 +1,7 @@
 """The port through which an object reports what it does, while somebody watches it. `registry/singletons/stories/` implements it."""
 
-from collections.abc import Callable
-from typing import Protocol
-
-from .parts import Changes, Parts
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
 
 Ended = Callable[[BaseException | None], None]  # gets the error of a write, if any
 
@@ -11,9 +9,9 @@ Ended = Callable[[BaseException | None], None]  # gets the error of a write, if 
 class ObjectListener(Protocol):
     """No method raises, waits, or keeps an argument."""
 
-    def loaded(self, parts: Parts) -> None: ...
+    def loaded(self, parts: Any) -> None: ...
 
-    def saves(self, changes: Changes) -> Ended: ...
+    def saves(self, changes: Mapping[bytes, bytes | None]) -> Ended: ...
 
     def checkpoints(self, state: object) -> Ended: ...
 
