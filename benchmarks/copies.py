@@ -14,6 +14,7 @@ import asyncpg
 from crc32c import crc32c
 
 from quorate import Node
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.registry.records.keys import annex_of, encode_name, entities_partition, sized
 from quorate.registry.state.due.pages import FAR_LIMIT, is_page
 from quorate.registry.state.stores import replica
@@ -38,7 +39,7 @@ class Copier:
     def __init__(self, node: Node, kind: str, url: str = "", replicas: Sequence[str] = ()) -> None:
         self._kind, self._url, self._replicas = kind, url, replicas
         self._writing = asyncio.Lock()
-        self._home = node.singletons.lowlevel.catalog.site.stores.homes.present()
+        self._home = node_storage(node.singletons).stores.homes.present()
 
     async def copy(self, original: int, copies: Sequence[int]) -> None:
         """All keys are of one partition."""

@@ -17,14 +17,17 @@ from importlib.util import find_spec
 # For a node with a data directory, or whose store is not in a database.
 OWN_STORE = """
     consensus.storage consensus.storage.session_file consensus.engines.raft.store consensus.engines.raft.backup
-    consensus.engines.raft.renaming consensus.engines.member.store consensus.engines.memory.store registry.state.stores.voters
+    consensus.engines.raft.renaming consensus.engines.member.store consensus.engines.memory.store
     configuration.rejoining
 """
 # For a program that defines a `Singleton` or a `Durable`.
 CLASSES = """
-    registry.objects.durable registry.objects.children registry.state.due.shared_reminders
-    registry.state.due.pages registry.singletons.entities.entities registry.state.outbox.control registry.routing.once
-    registry.singletons.shards.on_demand registry.singletons.shards.residents registry.state.stores.key_index registry.state.stores.transfer
+    registry.objects.children registry.routing.once registry.singletons.shards.on_demand registry.singletons.shards.residents
+"""
+# For a program that defines a `Durable`, or sets `states`. Any other loads it when it first meets stored state.
+STORED_STATE = """
+    durable.hosting.node_storage state_stores registry.state.due.pages registry.state.outbox.control registry.state.stores.key_index
+    registry.state.stores.transfer registry.state.stores.voters
 """
 # For a program that defines a periodic job.
 JOBS = "registry.objects.job_runner registry.singletons.shards.job_keeper registry.records.job_statuses"
@@ -34,7 +37,7 @@ CHILDREN = "registry.objects.blocking"
 POOLS = "pools.handle pools.runner"
 # Each is loaded by the call, the setting or the operator's command that needs it.
 ON_USE = """
-    registry.singletons.stories.cells registry.singletons.entities.contents registry.singletons.entities.mask operations.objects
+    operations.stories.cells registry.singletons.entities.contents registry.singletons.entities.mask operations.objects
     configuration.runner consensus.engines.etcd.address consensus.engines.sql.bulk_sqlite core.authentication.pem
     core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
@@ -57,7 +60,7 @@ def load(*groups: str) -> None:
 
 def load_all() -> None:
     """For a simulation, whose first run must be like its second."""
-    load(OWN_STORE, CLASSES, JOBS, CHILDREN, POOLS, ON_USE, "consensus.engines.pysyncobj.core")
+    load(OWN_STORE, CLASSES, STORED_STATE, JOBS, CHILDREN, POOLS, ON_USE, "consensus.engines.pysyncobj.core")
     for name in PACKAGES:
         package = import_module(f"quorate.{name}")
         for member in package.__all__:

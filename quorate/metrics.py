@@ -286,7 +286,9 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "singletons_unowned": len(tally.unowned),
         "singletons_failing": len(tally.failing),
         "singletons_paused": len(tally.paused),
-        "outboxes_failing": len(singletons.lowlevel.catalog.site.post.failing),
+        "outboxes_failing": 0
+        if (storage := singletons.lowlevel.storage.in_use()) is None
+        else storage.failing_outboxes(),
         "oldest_unsaved_seconds": vitals.oldest_unsaved_s,
         "save_overdue_seconds": vitals.save_overdue_s,
         "states_parked": count_at_risk(singletons.lowlevel.survey.keeper),
@@ -323,7 +325,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
 
 
 def _drop_samples(node: Node) -> Iterator[_Sample]:
-    own, of_cluster = node.singletons.lowlevel.catalog.site.reports.events.drops, Counter[str]()
+    own, of_cluster = node.singletons.lowlevel.site.reports.events.drops, Counter[str]()
     for entry in decode_drops(node.store.peek(DROPS).value):
         of_cluster[entry.trouble.method] += entry.trouble.failures
     for reason in Drop:

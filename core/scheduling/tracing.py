@@ -1,4 +1,4 @@
-"""The ports through which a node traces calls and casts. `quorate.integrations.otel` is a `Tracer`, and `registry/singletons/stories/` a `Listener`.
+"""The ports through which a node traces calls and casts. `quorate.integrations.otel` is a `Tracer`, and `quorate/operations/stories/` a `Listener`.
 
 A request carries a *trace*, which only a `Tracer` can read. If that is a `str`, it travels to other nodes as an additional field.
 Nodes without a tracer pass it on when a singleton moves.

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from quorate.jepsen_like.record import StoryLine, StoryRecord
-from quorate.registry.singletons.stories.story import MESSAGE, NOT_RUN, OF_LIFE
+from quorate.operations.stories.story import MESSAGE, NOT_RUN, OF_LIFE
 
 from .text import count, escape
 

@@ -6,6 +6,7 @@ The workload's own checkers show that nothing is lost. What must hold here: afte
 from contextlib import suppress
 
 from quorate.consensus import StoreError
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.registry import StateUnavailable
@@ -33,7 +34,9 @@ class StateMoves:
             await sim.run_for(pause_s)
             if sim.ready(name := stream.choice(sim.names)):
                 with suppress(NodeIsDown, NodeDied, StateUnavailable, StoreError):
-                    await sim.start(name, sim.node(name).singletons.lowlevel.states_move.begin(targets[1]))
+                    await sim.start(
+                        name, node_storage(sim.node(name).singletons).mover.requests.begin(targets[1])
+                    )
                     self._begun.update(layout.number for layout in self._moving().values())
                     targets.reverse()
 

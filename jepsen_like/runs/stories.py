@@ -8,9 +8,7 @@ from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import StoryLine, StoryRecord
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 from quorate.jepsen_like.simulation.clock import EPOCH_S
-from quorate.registry.records.addresses import Address, describe
-from quorate.registry.records.keys import decode_name
-from quorate.registry.singletons.stories.story import (
+from quorate.operations.stories.story import (
     CAST,
     CRASH,
     ENDS,
@@ -24,6 +22,8 @@ from quorate.registry.singletons.stories.story import (
     Line,
     Story,
 )
+from quorate.registry.records.addresses import Address, describe
+from quorate.registry.records.keys import decode_name
 
 OBJECTS_LIMIT = 5000
 LINES_LIMIT = 3000  # of each object; the latest are kept

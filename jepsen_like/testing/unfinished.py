@@ -2,6 +2,9 @@
 
 from collections.abc import Iterator
 
+from quorate.durable.hosting.activation import StoredActivation
+from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.hosting.shard_storage import stored_by
 from quorate.node import Node
 from quorate.registry.records.keys import decode_name
 from quorate.registry.singletons.shards.intake import Work, work_of
@@ -16,7 +19,8 @@ def unfinished(node: Node) -> Iterator[str]:
         yield f"messages wait for {decode_name(name)}, which does not start. Does the sandbox export its class?"
     for shard in host.shards.values():
         yield from _of_shard(shard)
-    for outbox in host.site.post.failing.values():
+    has_storage = host.site.storage.in_use() is not None
+    for outbox in node_storage(node.singletons).post.failing.values() if has_storage else ():
         for row in (outbox.rows[number] for number in outbox.failed):
             if not row.refused:
                 yield f"the message {row.method} in an outbox has failed {row.attempts} times: {row.error_type}: {row.error}"
@@ -28,8 +32,8 @@ def _of_shard(shard: Shard) -> Iterator[str]:
     for one in shard.active.values():
         if one.stage is Stage.STARTING or work_of(one) is not Work.NONE:
             yield f"{one} is still at work"
-        if one.mail is not None and one.mail.sender.rows and not one.mail.sender.is_stalled:
+        if isinstance(one, StoredActivation) and one.is_sending:
             yield f"{one} is still sending its outbox"
-    for reminder in shard.owed_reminders():
+    for reminder in () if (storage := stored_by(shard)) is None else storage.owed_reminders():
         why = f"has failed {reminder.tries} times: {reminder.error}" if reminder.tries else "is due"
         yield f"the reminder {reminder.title!r} of {shard.describe(reminder.key)} {why}"

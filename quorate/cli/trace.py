@@ -10,8 +10,8 @@ from quorate.core import CallTimeout, LinkError, RealClock, sleep
 from quorate.core.values.address import has_no_port
 from quorate.loop import run_command
 from quorate.operations.local_client import Client, LocalClient
-from quorate.registry.singletons.stories.follower import Follower
-from quorate.registry.singletons.stories.story import Line
+from quorate.operations.stories.follower import Follower
+from quorate.operations.stories.story import Line
 
 from . import connect, output
 from .entities import any_client, request

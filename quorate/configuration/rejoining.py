@@ -31,14 +31,11 @@ from quorate.core.authentication.ident import Ident
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
 from quorate.registry.records import state_files
-from quorate.registry.state.stores import replica
+lazy from quorate.registry.state.stores import replica
 
 log = logging.getLogger("quorate.consensus")
 
 ASK_S = 5.0  # for which a node with a damaged or copied log waits for the others, at least
-
-_REPLICA = (replica.FILE, f"{replica.FILE}-wal", f"{replica.FILE}-shm")
-_STATES = (state_files.DIRECTORY, *_REPLICA)
 
 
 async def heal(
@@ -74,7 +71,7 @@ async def replace_copy(
     if marks and not (_is_alone(setup) or data_dir.moving):
         why, joined = f"{disk.describe()} is a copy", None
         if _can_rejoin(data_dir, setup):
-            joined = await _rejoin(why, (*marks, *_REPLICA), node, links, data_dir, setup, timing)
+            joined = await _rejoin(why, (*marks, *_replica_files()), node, links, data_dir, setup, timing)
         if joined is None:
             raise DataDirError(
                 f"{why}, so it may lack writes that {node.name} has acknowledged since, and no majority of the other voters can "
@@ -202,7 +199,11 @@ class SecondCluster:
 
     async def _record(self, data_dir: DataDir, cluster_id: bytes, why: str) -> None:
         try:
-            await decide_to_set_aside(data_dir, cluster_id, why, _STATES)
+            await decide_to_set_aside(data_dir, cluster_id, why, (state_files.DIRECTORY, *_replica_files()))
         except DataDirError as error:
             self.yielded = False
             log.error("%s cannot leave the second cluster: %s", self._name, error)
+
+
+def _replica_files() -> tuple[str, ...]:
+    return replica.FILE, f"{replica.FILE}-wal", f"{replica.FILE}-shm"

@@ -6,9 +6,9 @@ from typing import Any
 
 from quorate.core import Clock
 from quorate.operations.objects import Target
-from quorate.registry.singletons.stories.follower import Follower
-from quorate.registry.singletons.stories.stories import WATCH_S
-from quorate.registry.singletons.stories.story import FAILURES, GAP, OF_LIFE, Line
+from quorate.operations.stories.follower import Follower
+from quorate.operations.stories.stories import WATCH_S
+from quorate.operations.stories.story import FAILURES, GAP, OF_LIFE, Line
 
 from .names import Names
 from .peers import Peer

@@ -5,7 +5,7 @@ FOLDERS = {
     "quorate.registry.entities": "quorate.registry.singletons.entities",
     "quorate.registry.partitions": "quorate.registry.singletons.partitions",
     "quorate.registry.shards": "quorate.registry.singletons.shards",
-    "quorate.registry.stories": "quorate.registry.singletons.stories",
+    "quorate.registry.stories": "quorate.operations.stories",
     "quorate.registry.durable": "quorate.registry.objects.durable",
     "quorate.registry.due": "quorate.registry.state.due",
     "quorate.registry.models": "quorate.registry.state.models",

@@ -9,8 +9,8 @@ from quorate.consensus.engines.kinds import is_etcd, is_replica
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.node_session import NodeSession
 from quorate.registry import Singletons
-from quorate.registry.state.stores.layout import Layout
-from quorate.registry.state.stores.records import LAYOUT
+lazy from quorate.registry.state.stores.layout import Layout
+lazy from quorate.registry.state.stores.records import LAYOUT
 
 if TYPE_CHECKING:
     from quorate.registry.state.stores.voters import VoterStates

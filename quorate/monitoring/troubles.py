@@ -28,6 +28,7 @@ from quorate.registry.records.troubles import (
     OUTBOX,
     OVERFULL,
     OWNER,
+    REFUSED,
     REMINDER,
     REPEATED,
     START,
@@ -36,7 +37,6 @@ from quorate.registry.records.troubles import (
     Trouble,
     decode_troubles,
 )
-from quorate.registry.singletons.trouble_record import REFUSED
 
 from .job_census import JobCounts
 

@@ -54,7 +54,7 @@ def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | No
         return Vitals()
     status = store.status()
     log = store.log_stats() if is_replica(store) else None
-    site = singletons.lowlevel.catalog.site
+    site = singletons.lowlevel.site
     unsaved_s = site.saves.oldest_s()
     return Vitals(
         loop_delay_s=singletons.lowlevel.loop_delay_s(),

@@ -12,8 +12,9 @@ from quorate.core import ProcessNode, QuorateError, slices
 from quorate.registry import NotASingleton, Singletons
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.records.keys import decode_name, encode_prefix, partition_of
-from quorate.registry.singletons.entities.catalog import AT_ONCE
-from quorate.registry.singletons.entities.coverage import Coverage, partitions_by_class
+lazy from quorate.durable.hosting.node_storage import node_storage
+lazy from quorate.registry.singletons.entities.catalog import AT_ONCE
+lazy from quorate.registry.singletons.entities.coverage import Coverage, partitions_by_class
 
 PAGE_KEYS, PAGE_CHARACTERS = 10_000, 512 * 1024  # in one reply
 STATE_BYTES = 1024 * 1024
@@ -44,7 +45,7 @@ class EntityOperations:
         now = self._clock.monotonic()
         if now >= self._due:
             self._due = inf
-            self._singletons().lowlevel.catalog.site.task(self._count_again())
+            self._singletons().lowlevel.site.task(self._count_again())
         age = {"age_s": now - self._counted_at}
         return None if self._counts is None else [one | age for one in self._counts]
 
@@ -63,7 +64,7 @@ class EntityOperations:
     async def _count(self) -> list[dict[str, Any]]:
         found = []
         for kind in await self._kinds():
-            coverage = Coverage(self._singletons().lowlevel.catalog, kind)
+            coverage = Coverage(node_storage(self._singletons()).catalog, kind)
             numbers = await coverage.partitions()
             count, running = await coverage.count(numbers, b"")
             if numbers or coverage.missing:
@@ -73,13 +74,13 @@ class EntityOperations:
 
     async def _kinds(self) -> list[str]:
         """The identities of the classes that have partitions, or are exported."""
-        site = self._singletons().lowlevel.catalog.site
+        site = self._singletons().lowlevel.site
         used = await partitions_by_class(site.store)
         exported = {kind for member in site.directory.members.values() for kind in member.exports}
         return sorted({*used, *(identity_of(site.store, kind) for kind in exported | site.kinds())})
 
     async def _coverage(self, name: object) -> Coverage:
-        return Coverage(self._singletons().lowlevel.catalog, await self.identity(name))
+        return Coverage(node_storage(self._singletons()).catalog, await self.identity(name))
 
     async def identity(self, name: object) -> str:
         """The identity of the class that an operator has named. Raises `NotASingleton`."""

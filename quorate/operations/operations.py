@@ -15,12 +15,13 @@ from quorate.monitoring.waits import Waits, terms_by_node
 from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where
 from quorate.registry.records.keys import WANTS, encode_name
+lazy from quorate.durable.hosting.node_storage import node_storage
 
 from .backups import Backups, StateBackups
 from .entities import EntityOperations
 from .outbox import OutboxOperations
 from .reports import Reporting, Reports, name_operations
-from .stories import StoryOperations
+from .story_operations import StoryOperations
 
 if TYPE_CHECKING:
     from quorate.consensus import RaftStore
@@ -277,7 +278,7 @@ class Operations:
     async def _hidden_states(self, _: Any) -> object:
         singletons = self._parts.singletons
         return {
-            "store": await singletons.lowlevel.store_to_accept(),
+            "store": await node_storage(singletons).sweeper.store_to_accept(),
             **(await singletons.hidden_states())._asdict(),
         }
 
@@ -287,7 +288,7 @@ class Operations:
 
     async def _move_states(self, args: Any) -> object:
         """Without arguments, this only says how far a move is."""
-        move = self._parts.singletons.lowlevel.states_move
+        move = node_storage(self._parts.singletons).mover.requests
         if args is not None:
             address, *_ = args
             await move.begin(str(address))

@@ -17,8 +17,9 @@ from quorate.registry import NotASingleton, SingletonError, Singletons
 from quorate.registry.questions import ATTEMPT_S, why_no_answer
 from quorate.registry.records.addresses import Address, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
-from quorate.registry.state.outbox.post import SHOWN_BYTES, Post
-from quorate.registry.state.outbox.rows import Unsent
+lazy from quorate.durable.hosting.node_storage import node_storage
+lazy from quorate.registry.state.outbox.post import SHOWN_BYTES, Post
+lazy from quorate.registry.state.outbox.rows import Unsent
 
 from .pools import is_runner
 
@@ -40,16 +41,17 @@ class OutboxOperations:
     ) -> None:
         self._node = node
         self._singletons = singletons
-        self._post, self._directory = (
-            singletons.lowlevel.catalog.site.post,
-            singletons.lowlevel.catalog.site.directory,
-        )
+        self._directory = singletons.lowlevel.site.directory
         self._identity = identity
         node.lowlevel.kernel.services[SERVICE] = self._serve
         node.lowlevel.kernel.services[ARGUMENTS] = self._serve_arguments
         node.lowlevel.admin.add("failing_messages", self._failing)
         node.lowlevel.admin.add("outbox", self._unsent)
         node.lowlevel.admin.add("change_outbox", self._change)
+
+    @property
+    def _post(self) -> Post:
+        return node_storage(self._singletons).post
 
     def close(self) -> None:
         self._node.lowlevel.kernel.services.pop(SERVICE, None)

@@ -1,14 +1,43 @@
-"""What any object knows of the reminder or the outbox message that it handles. `quorate/durable/transactions/way.py` runs those."""
+"""How reminders and the messages of outboxes reach an object that is no `Durable`. Stored state does the rest of their work."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Protocol
 
-from quorate.core import From
+from quorate.core import From, reentrant
+from quorate.registry.routing.messages import REENTRANT_REMINDER, REMINDER
+from quorate.registry.routing.outbox_calls import DELIVER
 
 # It is emptied at the end of the method, because tasks may keep their context for ever.
 RUNNING_WAY: ContextVar[Sequence[Any]] = ContextVar("quorate_way", default=())
 _LISTED = "_quorate_listed"
+
+Method = Callable[..., Any]
+
+
+class DueReminder(Protocol):
+    async def run_on(self, server: Any) -> None: ...
+
+
+def unrecorded_ways(methods: dict[str, Method]) -> dict[str, Method]:
+    variants = {name + DELIVER: _at_least_once(one) for name, one in methods.items() if name.isidentifier()}
+    return variants | {REMINDER: remind, REENTRANT_REMINDER: _remind_reentrantly}
+
+
+async def remind(server: Any, due: DueReminder) -> None:
+    await due.run_on(server)
+
+
+@reentrant
+async def _remind_reentrantly(server: Any, due: DueReminder) -> None:
+    await due.run_on(server)
+
+
+def _at_least_once(method: Method) -> Method:
+    async def deliver(server: Any, /, *fields: Any, failures: int = 0) -> Any:
+        return await server._quorate_runtime.host().storage().deliver(server, method, fields, failures)
+
+    return reentrant(deliver) if hasattr(method, "_quorate_reentrant") else deliver
 
 
 def caller_of_delivery() -> From[Any] | None:

@@ -30,7 +30,6 @@ from quorate.registry.records.job_records import (
     Run,
 )
 from quorate.registry.records.troubles import stored_text
-from quorate.registry.state.transactions.journal import running_journal
 
 from .children import ChildFailed
 from .crontab import local_time
@@ -77,6 +76,7 @@ class Job(NamedTuple):
     is_debugged: Callable[[], bool] | None = None  # while it is true, a run has no time limit
     has_ended: Callable[[], bool] = lambda: False  # its singleton's process
     verify: Callable[[], None] = lambda: None  # raises if the run must not count as done
+    verify_changes: Callable[[], None] = lambda: None  # likewise, but the error fails only this run
 
 
 class JobRunner:
@@ -224,8 +224,7 @@ class JobRunner:
             self._job.verify()
         except RuntimeError as error:
             raise Exit(error) from error  # otherwise all later runs would fail for this one
-        if (journal := running_journal()) is not None:
-            journal.view.changes(None)  # raises for a change outside a transaction
+        self._job.verify_changes()
 
     async def _ends(
         self, task: "asyncio.Task[None]", within_s: float, is_debugged: Callable[[], bool] | None = None

@@ -1,6 +1,6 @@
-"""The port through which an object reports what it does, while somebody watches it. `registry/singletons/stories/` implements it."""
+"""The port through which an object reports what it does, while somebody watches it. `quorate/operations/stories/` implements it."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Protocol
 
 Ended = Callable[[BaseException | None], None]  # gets the error of a write, if any
@@ -11,7 +11,7 @@ class ObjectListener(Protocol):
 
     def loaded(self, parts: Any) -> None: ...
 
-    def saves(self, changes: Mapping[bytes, bytes | None]) -> Ended: ...
+    def saves(self, changes: dict[bytes, bytes | None]) -> Ended: ...
 
     def checkpoints(self, state: object) -> Ended: ...
 

@@ -23,6 +23,7 @@ OVERFULL = "overfull"  # a node, in a deploy
 DROP = "drop"  # of a state; its `method` is the reason
 
 REPEATED = 3  # failures that make a trouble
+REFUSED = "refused with "  # before the type of an error
 EXAMPLES = 3  # objects that a trouble names
 ERROR_CHARS = 500
 _BRIEF_CHARS = 100

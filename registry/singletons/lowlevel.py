@@ -14,6 +14,7 @@ from quorate.registry.names.registration import Name
 from quorate.registry.objects.functions import blocking_function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
 from quorate.registry.placement.identities import confirmed_identity, displaced
+from quorate.registry.questions import CONCURRENCY
 from quorate.registry.records.keys import encode_name
 from quorate.registry.records.members import Where
 from quorate.registry.records.statuses import DrainReport
@@ -45,10 +46,11 @@ class SingletonsLowLevel:
         self.access = Access(parts.router, add)  # for the registry
         self.tally = parts.directory.tally  # for monitoring
         self.survey = Survey(parts.host, parts.controller, parts.router.demand)
-        self.catalog = parts.catalog  # for the operations on entities
-        self.stories = parts.stories  # for `quorate trace`, and the reports of tests
-        self.states_move = parts.mover.requests  # for `quorate states move`
-        self.store_to_accept = parts.sweeper.store_to_accept  # for `quorate accept-states`
+        self.site = parts.host.site  # for monitoring and operations
+        self.storage = parts.storage
+        self.stories: Any = (
+            None  # see `quorate/operations/stories/`. The node sets it, for the reports of tests
+        )
         self._get = get
         self._only_calls = only_calls
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
@@ -134,18 +136,16 @@ class SingletonsLowLevel:
 
     async def states_probed(self) -> None:
         """Wait briefly until `why_no_states` has a first result. See `Node.ready`."""
-        if (availability := self.parts.host.site.stores.availability) is not None:
-            await availability.first_probe()
+        if (storage := self.storage.in_use()) is not None:
+            await storage.probed()
 
     def why_no_states(self) -> str:
         """Why this node cannot use the database of its states, or "". See `Node.health`."""
-        availability = self.parts.host.site.stores.availability
-        return "" if availability is None else availability.why_not()
+        return "" if (storage := self.storage.in_use()) is None else storage.why_not()
 
     def why_restart(self) -> str:
         """The problem with the database of the states that only a restart can cure, or ""."""
-        availability = self.parts.host.site.stores.availability
-        return "" if availability is None else availability.why_restart
+        return "" if (storage := self.storage.in_use()) is None else storage.why_restart()
 
     def loop_delay_s(self) -> float:
         """By how much the event loop has delayed this service's timer at most, in about the last 10 s."""
@@ -180,11 +180,7 @@ class SingletonsLowLevel:
 
     def entities_named(self, identity: str, timeout_s: float = 10.0) -> "quorate.Entities[Any]":
         """`Singletons.entities`, with the name under which the entities of a class are stored."""
-        from quorate.registry.singletons.entities.entities import Entities
-
-        return Entities(
-            self.catalog, self._router, lambda: identity, self.confirmed_identity, timeout_s=timeout_s
-        )
+        return self.storage.get().entities(lambda: identity, self.confirmed_identity, CONCURRENCY, timeout_s)
 
     async def confirmed_identity(self, name: str) -> str:
         """The name under which the entities of the class `name` are stored, even if this node has just started. Raises `NoQuorum`."""

@@ -55,9 +55,7 @@ class MemberRecord:
         self._host = host
         site = self._site = host.site
         self._identities = Identities(site.node, site.store, site.directory, site.task, self.changed)
-        self._admission = Admission(
-            site.node, site.stores, self.changed, refused, hosts=weight > 0, listed=listed
-        )
+        self._admission = Admission(site, self.changed, refused, hosts=weight > 0, listed=listed)
         self._key = member_key(site.node.name)
         self._library = library
         locate = site.node.lowlevel.runtime.locate

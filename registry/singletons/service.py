@@ -49,11 +49,9 @@ from quorate.registry.records.members import (
     Where,
 )
 from quorate.registry.records.singleton_records import SingletonSpec, decode_spec
-from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
+from quorate.registry.records.statuses import DrainReport, Hidden, SingletonStatus, status_of
 from quorate.registry.singletons.shards.site import HostConfig
-from quorate.registry.state.stores.homes import Opener
-from quorate.registry.state.stores.port import StateStore
-from quorate.registry.state.stores.sweeper import Hidden
+from quorate.registry.singletons.shards.storage import Storage
 
 from .comparison import find_regression
 from .first_state import FirstState
@@ -97,14 +95,13 @@ class Singletons:
         labels: Labels = NO_LABELS,
         listed: bool = True,
         declares: bool = True,
-        states: StateStore | None = None,
         config: HostConfig | None = None,
         max_moves: int = MAX_MOVES,
         settle_s: float = SETTLE_S,
         library: str = "",
         passes_on: bool = False,
         refused: Callable[[Exception], None] = lambda error: None,
-        opener: Opener | None = None,
+        storage: Callable[[Parts], Storage] | None = None,
     ) -> None:
         def refuse(error: Exception) -> None:
             self.lowlevel.refuse(error)
@@ -122,10 +119,8 @@ class Singletons:
             refused=refuse,
         )
         parts = self._parts = Parts(
-            node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s, labels.version
+            node, store, disk, storage, config or HostConfig(), offer, max_moves, settle_s, labels.version
         )
-        if opener is not None:
-            parts.host.site.stores.homes.equip(opener)
         self.lowlevel = SingletonsLowLevel(
             node, store, parts, self.get if declares else None, self._add, only_calls=not listed
         )
@@ -250,12 +245,10 @@ class Singletons:
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
     ) -> "quorate.Entities[S]":
         """Return all entities of a class. See `Node.entities`."""
-        from quorate.registry.singletons.entities.entities import Entities
-
         self._check_entity(kind)
         known = partial(self._identity_of, kind)
         confirmed = self.lowlevel.confirmed_identity
-        return Entities(self._parts.catalog, self._router, known, confirmed, concurrency, timeout_s)
+        return self._parts.storage.get().entities(known, confirmed, concurrency, timeout_s)
 
     def _check_entity(self, kind: type[S]) -> None:
         if description_of(check_singleton(kind, self._node.exports)).jobs:
@@ -266,11 +259,11 @@ class Singletons:
 
     async def hidden_states(self) -> Hidden:
         """Count what would be empty after `accept_state_store`, because this node's state store lacks it. Changes nothing."""
-        return await self._parts.sweeper.hidden_states()
+        return await self._parts.storage.get().hidden_states()
 
     async def accept_state_store(self) -> None:
         """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""
-        await self._parts.sweeper.accept_state_store()
+        await self._parts.storage.get().accept_state_store()
 
     def partition_of(self, kind: type[Singleton[Any]], key: object) -> PartitionName:
         """The name of the partition that the entity lives in. `status_of` and `move` take it too."""
@@ -342,7 +335,7 @@ class Singletons:
         A partition of entities is listed only while it has work, and for some seconds after that.
         """
         if self._directory.released_kinds:
-            self._parts.catalog.warn_of_idle_partitions()
+            self._host.site.warn_of_idle_partitions()
         return self._statuses(None, b"", partitions=True)
 
     def _statuses(self, limit: int | None, prefix: bytes, *, partitions: bool) -> list[SingletonStatus]:

@@ -27,6 +27,7 @@ from typing import Any
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, EncodeError
 from quorate.core.processes.status import ALIVE, EXITING
+from quorate.durable.hosting.sleepers import Sleepers
 from quorate.registry.description import Description
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import Runtime
@@ -38,7 +39,6 @@ from quorate.registry.singletons.shards.lifecycle import OVER, Stage
 from quorate.registry.singletons.shards.on_demand import OnDemand
 from quorate.registry.singletons.shards.policy import ON_DEMAND, SOLO
 from quorate.registry.singletons.shards.shard import SAVED, Keys, Policy, Shard
-from quorate.registry.singletons.shards.sleepers import Sleepers
 
 from .world import State, Step, World
 

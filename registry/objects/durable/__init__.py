@@ -12,6 +12,7 @@ from functools import partial
 from inspect import isasyncgenfunction
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, overload
 
+from quorate import lazy
 from quorate.core import From
 from quorate.core.servers.generators import Producer
 from quorate.registry.objects.awaitables import Done, WithModel, coroutine_function
@@ -117,6 +118,7 @@ class Durable(Singleton[Any], Generic[Model]):
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
+        lazy.load(lazy.STORED_STATE)
         if cls.own_checkpoints not in (None, True, False, "formerly"):
             raise TypeError(
                 f'{cls.__qualname__}.own_checkpoints must be True, False or "formerly", not {cls.own_checkpoints!r:.100}'

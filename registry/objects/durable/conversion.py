@@ -41,6 +41,8 @@ from quorate.registry.objects.versions import unmarked
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.state.transactions.journal import Journal
 
+from .host import DurableHost
+
 MARK, UNCOPIED, COPIED = b"\0checkpoint", b"\0uncopied", b"\0copied1"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
 BLANK, UNKNOWN = b"0", b"?"
@@ -100,7 +102,10 @@ class Conversion:
 
     def _is_own(self) -> bool:
         """Whether a checkpoint without a mark counts as the object's own."""
-        host, uncopied = self._server._quorate_runtime.host(), self._journal.parts.get(UNCOPIED)
+        host, uncopied = (
+            cast("DurableHost", self._server._quorate_runtime.host()),
+            self._journal.parts.get(UNCOPIED),
+        )
         if uncopied not in (None, self._digest):
             return uncopied == BLANK + self._digest
         if not host.has_checkpoint_since_marks():

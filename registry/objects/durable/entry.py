@@ -20,7 +20,7 @@ from quorate.core.scheduling.call_context import CALL_CONTEXT
 from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
-from quorate.registry.objects.entry import remind
+from quorate.registry.objects.deliveries import remind
 from quorate.registry.objects.former_arguments import former_digests
 from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE, REENTRANT_REMINDER, REMINDER, WAKE
 from quorate.registry.routing.once import ONCE

@@ -1,12 +1,13 @@
 """The runtime of one `Durable`: it loads the state, owns all that is saved with it, and ends it."""
 
-from asyncio import Future, Lock
+from asyncio import Future, Lock, Task
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
+from datetime import datetime
 from functools import partial
 from inspect import isawaitable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import CalleeExited, Exit, From, NotCallable, Request, current_log
 from quorate.core.processes.crash_report import report_failure
@@ -18,7 +19,7 @@ from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 from quorate.registry.objects.listener import ObjectListener
-from quorate.registry.objects.runtime import HostServices, LastSave, Runtime
+from quorate.registry.objects.runtime import AskedReminder, HostServices, LastSave, Runtime
 from quorate.registry.objects.typed_state import ModelView
 from quorate.registry.objects.versions import Versioned, require_readable, unmarked
 from quorate.registry.records.troubles import failure_in
@@ -32,14 +33,16 @@ from quorate.registry.state.outbox.delivery import Delivery
 from quorate.registry.state.outbox.mail import Mail, are_remains, has_mail
 from quorate.registry.state.stores.remains import DORMANT, LEFT
 from quorate.registry.state.transactions.callers import SavedCaller
-from quorate.registry.state.transactions.journal import Journal
+from quorate.registry.state.transactions.journal import Journal, running_journal
 from quorate.registry.state.transactions.messages import handle
 from quorate.registry.state.transactions.outputs import GATE
 from quorate.registry.state.transactions.parts import FORMER, NO_ROWS, VERSION
 from quorate.registry.state.transactions.way import running_way
 
+from .asked_reminders import checked_reminder
 from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
 from .declaration import schema_of
+from .host import DurableHost
 from .kept_replies import KeptReplies, KeyedCaller
 
 
@@ -71,13 +74,19 @@ class DurableRuntime(Runtime):
         if keeper is not None:
             self.cell: ServerCell = server._quorate_cell
             self._name, self.pid = server.name, self.cell.pid
-        self.journal = self.mail = self.reminders = None
+        self.journal: Journal | None = None
+        self.mail: Mail | None = None
+        self.reminders: StateReminders | None = None
         self.dormant = self.found_state = False
         self.model: ModelView | None = None
         self.kept: KeptReplies | None = None
         self.conversion: Conversion | None = None  # during `take_over`
         self._agenda: Agenda | None = None
         self._checkpoint_order: Lock | None = None
+
+    if TYPE_CHECKING:
+
+        def host(self, to: str = "start") -> DurableHost: ...
 
     def loaded(self) -> Journal:
         if self.journal is None:
@@ -201,10 +210,8 @@ class DurableRuntime(Runtime):
 
     # While it runs
 
-    def runs_for_deleted(self) -> bool:
-        return (way := running_way()) is not None and way.of_deleted
-
     def require_state(self) -> None:
+        """Refuse a message that an entity has sent to itself before its deletion."""
         if ((way := running_way()) is not None and way.of_deleted) or self.dormant:
             error = NotCallable("the entity was deleted after it had sent this, so the method has no state")
             if way is not None:
@@ -253,6 +260,31 @@ class DurableRuntime(Runtime):
         if self.reminders is None:
             self.reminders = StateReminders(self.loaded(), self.agenda(), deliveries)
         return self.reminders
+
+    def set_reminder(self, asked: AskedReminder) -> None:
+        self.require_state()
+        reminders = self.state_reminders()
+        reminders.set(checked_reminder(self.server, asked), starts=self.is_starting(), timed=asked.is_timed)
+
+    def cancel_reminder(self, name: str) -> None:
+        if (way := running_way()) is not None and way.of_deleted:  # its own reminders went with the deletion
+            return
+        if self.listener is not None:
+            self.listener.cancels_reminder(name)
+        self.state_reminders().cancel(name)
+
+    async def list_reminders(self) -> dict[str, datetime]:
+        return {one.name: one.at for one in await self.state_reminders().all() if one.is_listed}
+
+    def awaited_transaction(self) -> object:
+        if self.journal is None or self.cell.refuser() is None:
+            return None
+        task = self.journal.machine.turns[0].task
+        return task.get_coro() if isinstance(task, Task) else None
+
+    def verify_job(self) -> None:
+        if (journal := running_journal()) is not None:
+            journal.view.changes(None)  # raises for a change outside a transaction
 
     def keep_replies(self) -> KeptReplies:
         """While the object sleeps, only the time of its class is known, which must not end a key early."""

@@ -10,7 +10,6 @@ Up to some five million entities of a class, one page is enough for each partiti
 """
 
 import asyncio
-import logging
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
@@ -37,11 +36,10 @@ from quorate.registry.singletons.shards.site import Site
 from quorate.registry.state.due.reminder import Reminder
 from quorate.registry.state.outbox.rows import MARKS, ROWS
 from quorate.registry.state.stores.buckets import REPLY
-from quorate.registry.state.stores.owned import LOAD_S, reminders_of
+from quorate.registry.state.stores.owned import LOAD_S, Owned, Stores, reminders_of
 from quorate.registry.state.stores.records import Stored
 from quorate.registry.state.stores.remains import only_remains
 
-SERVICE = "quorate.entities"
 ANSWER_S = 60.0  # after which a node stops working on the question of another one
 PAGE_KEYS, PAGE_BYTES = 5000, 1024 * 1024
 AT_ONCE = 250  # records that one turn of the loop looks at, for each partition that is being read
@@ -108,39 +106,31 @@ class Lowest:
 
 
 class Catalog:
-    """Answers this node and others. `shards` are those that run here."""
+    """Answers this node and others. `shards` are those that run here. `is_due` says whether the hint of an entity has come."""
 
-    def __init__(self, site: Site, shards: Mapping[bytes, Shard]) -> None:
+    def __init__(
+        self,
+        site: Site,
+        shards: Mapping[bytes, Shard],
+        stores: Stores,
+        owned: Callable[[Shard], Owned],
+        is_due: Callable[[Shard, bytes], bool],
+    ) -> None:
         self.site = site
+        self._owned, self._is_due = owned, is_due
         self._shards = shards
-        self._stores = site.stores
-        self._has_warned = False
+        self.stores = stores
         self._questions: dict[str, Callable[..., Awaitable[Sequence[Any]]]] = {
             "partitions": self._partitions,
             "keys": self._keys,
             "look": self._look,
         }
 
-    def warn_of_idle_partitions(self) -> None:
-        """Tell a program that asks for owners why some are missing, once. A `Sandbox` does not fail on this logger."""
-        if not self._has_warned:
-            self._has_warned = True
-            logging.getLogger("quorate.node").warning(
-                "an idle shard of entities has no owner, so show() gives owner=None for its entities, and partitions() omits it. "
-                "If you need an entity's owner, call the entity first"
-            )
-
-    def open(self) -> None:
-        self.site.kernel.services[SERVICE] = self._serve
-
-    def close(self) -> None:
-        self.site.kernel.services.pop(SERVICE, None)
-
     async def answer(self, question: str, *args: object) -> Sequence[Any]:
         """Raises whatever the stores raise, and `SingletonError` while the partition moves. Then the caller should ask again."""
         return await self._questions[question](*args)
 
-    def _serve(self, request: Request) -> None:
+    def serve(self, request: Request) -> None:
         async def reply() -> None:
             try:
                 async with timeout(self.site.clock, ANSWER_S):
@@ -154,9 +144,9 @@ class Catalog:
 
     async def _partitions(self, kind: str, known: Sequence[int]) -> list[int]:
         """The partitions besides the `known` ones that an earlier cluster has left in this node's database."""
-        if self._stores.tenancy is None or not self._may_be_durable(kind):
+        if self.stores.tenancy is None or not self._may_be_durable(kind):
             return []
-        database, skipped = self._stores.tenancy.database, set(known)
+        database, skipped = self.stores.tenancy.database, set(known)
         names = {encode_name(PartitionName(kind, n)): n for n in range(PARTITIONS) if n not in skipped}
         return [names[name] for name in await database.known(list(names))]
 
@@ -166,7 +156,7 @@ class Catalog:
 
         async def add_states() -> bool:
             seen = False
-            async for some in self._stores.key_pages(name):
+            async for some in self.stores.key_pages(name):
                 found.add(some)
                 seen = seen or bool(some)
             return seen
@@ -187,7 +177,7 @@ class Catalog:
 
         async def load() -> bool:
             nonlocal parts
-            parts = await self._stores.states_of(name).load(name, key)
+            parts = await self.stores.states_of(name).load(name, key)
             return bool(parts)
 
         from quorate.registry.state.transactions.parts import VERSION
@@ -244,12 +234,12 @@ class Catalog:
             for key in some:
                 if (one := shard.active.get(key)) is not None and one.dormant:
                     deleted.add(key)
-                elif (one is None or one.stage is not Stage.RUNNING) and shard.is_due(key):
+                elif (one is None or one.stage is not Stage.RUNNING) and self._is_due(shard, key):
                     doubtful.append(key)
 
         async def read() -> bool:
             for key in doubtful[:DOUBTS_LIMIT]:
-                parts = await self._stores.states_of(name).load(name, key)
+                parts = await self.stores.states_of(name).load(name, key)
                 if only_remains(parts):
                     deleted.add(key)
             return True
@@ -259,9 +249,9 @@ class Catalog:
         return [key for key in keys if key not in deleted]
 
     async def _reminders(self, name: bytes, shard: Shard | None) -> dict[bytes, bytes]:
-        if shard is not None and not self._stores.has_reminders(name):
+        if shard is not None and not self.stores.has_reminders(name):
             return {}
-        return await self._stores.reminders.load(reminders_of(name), b"")
+        return await self.stores.reminders.load(reminders_of(name), b"")
 
     async def _add_checkpoints(self, name: bytes, found: Lowest) -> None:
         head, after = entity_key(name, b""), b""
@@ -284,8 +274,8 @@ class Catalog:
         stored = Stored.decode(
             await store.get(STORED + name) if shard is None else store.peek(STORED + name).value
         )
-        states = self._stores.homes.of(stored).states
-        inherited = self._stores.tenancy is not None and self._may_be_durable(partition_named(name).kind)
+        states = self.stores.homes.of(stored).states
+        inherited = self.stores.tenancy is not None and self._may_be_durable(partition_named(name).kind)
         if not stored.store and not inherited:
             return ""
         if stored.store not in ("", states.name):
@@ -295,10 +285,10 @@ class Catalog:
             )
 
         async def attempt() -> str:
-            states = self._stores.states_of(name)
+            states = self.stores.states_of(name)
             try:
                 found = await read()
-                while states is not (states := self._stores.states_of(name)):  # they have moved meanwhile
+                while states is not (states := self.stores.states_of(name)):  # they have moved meanwhile
                     found = await read()
             except StateUnavailable as error:
                 return str(error)
@@ -307,7 +297,9 @@ class Catalog:
             return ""
 
         # An owner makes one call at a time to its state store.
-        return await (attempt() if shard is None else shard.stored().run(attempt, patience_s=LOAD_S).result())
+        return await (
+            attempt() if shard is None else self._owned(shard).run(attempt, patience_s=LOAD_S).result()
+        )
 
     def _may_be_durable(self, kind: str) -> bool:
         found = self.site.runnable(kind)

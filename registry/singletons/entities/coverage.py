@@ -30,8 +30,9 @@ from quorate.registry.records.keys import (
     partition_of,
 )
 from quorate.registry.records.members import Member, decode_member
+from quorate.registry.singletons.shards.storage import ENTITY_QUESTIONS
 
-from .catalog import SERVICE, Catalog, KeyPage, Look
+from .catalog import Catalog, KeyPage, Look
 
 RETRY_S = 0.1
 NO_SERVICE_S = 1.0  # for a node that does not know the question: it may be starting or stopping
@@ -167,14 +168,16 @@ class Coverage:
         if node == site.node.name:
             async with timeout(site.clock, limit_s):
                 return await self._catalog.answer(*question)
-        reply: Sequence[Any] = await site.kernel.call(node_itself(node), SERVICE, question, {}, limit_s)
+        reply: Sequence[Any] = await site.kernel.call(
+            node_itself(node), ENTITY_QUESTIONS, question, {}, limit_s
+        )
         return reply
 
     async def _reader(self) -> str:
         """The node to ask instead of an owner. It may be one that cannot be asked, if this node may lack its state store."""
         site, own = self._site, self._site.node
         able = [one.node for one in site.directory.members.values() if one.suits(self.kind)]
-        if site.stores.tenancy is not None:
+        if self._catalog.stores.tenancy is not None:
             able = [name for name in able if not self._why_not(name)]
         elif not able and not self._none_suits:  # this node's copy of the store may be behind
             able = [one.node for one in await self._members() if one.suits(self.kind)]

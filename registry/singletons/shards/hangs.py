@@ -11,7 +11,7 @@ from quorate.core import ProcessNode, Request
 from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.task_driver import TaskDriver, suspended_frames
 from quorate.core.servers.server_cell import ServerCell
-from quorate.registry.objects.runtime import Runtime, runtime_of
+from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.troubles import HANG, Failure, place_in
 from quorate.registry.routing.messages import WAKE
@@ -48,7 +48,7 @@ def _look_at(
         return None
     if (runtime := runtime_of(cell.server)) is None or not isinstance(one := runtime.keeper, Activation):
         return None
-    holder, message = _holder(cell, runtime), cell.last_message()
+    holder, message = runtime.awaited_transaction(), cell.last_message()
     stack = ((frame, frame.f_lineno) for frame in suspended_frames(holder or driver))
     frame, where = place_in(one.shard.kind, stack)
     waits = isinstance(one.shard.lease.valid(), Pause)  # for the store, which is no trouble of the object
@@ -63,14 +63,6 @@ def _look_at(
         address = one.shard.lease.name, one.key
         failures.stuck(HANG, address, method, "", Failure(text, text, where), 1, now, until)
     return seen
-
-
-def _holder(cell: ServerCell, runtime: Runtime) -> object:
-    """If the message only waits for a transaction: the coroutine that is in that."""
-    if runtime.journal is None or cell.refuser() is None:
-        return None
-    task = runtime.journal.machine.turns[0].task
-    return task.get_coro() if isinstance(task, asyncio.Task) else None
 
 
 def _is_wake(message: object) -> bool:

@@ -2,7 +2,7 @@
 
 A deletion is a message. An entity that runs handles it by retiring. For any other, the shard carries it out without starting the entity,
 and later messages wait meanwhile. They also wait while the shard looks an entity up, for a call that must not create it.
-The shard also answers a receiver's `CONFIRM` without a start, and imports a state (`entities/imports.py`).
+The shard also answers a receiver's `CONFIRM` without a start, and imports a state.
 
 A shard in which nothing has run for a while reports that, so that its owner can release it.
 """
@@ -21,10 +21,6 @@ from quorate.registry.logs import failure_text
 from quorate.registry.records.keys import PARTITIONS, partition_named
 from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
 from quorate.registry.routing.outbox_calls import CONFIRM
-from quorate.registry.state.due.waker import Wake
-from quorate.registry.state.outbox.rows import after_deletion
-from quorate.registry.state.outbox.stored import confirms
-from quorate.registry.state.stores.remains import Edit
 
 from .activation import Activation, Handed
 from .by_key import StatesByKey
@@ -33,7 +29,7 @@ from .lease import RETRY_S
 from .lifecycle import DELETED, Event, Stage
 from .message import Message
 from .shard import SAVED, Keys, Shard
-from .sleepers import Sleepers
+from .storage import Sleepers
 
 LOOK_S = 10.0  # after its idle time, within which an entity is stopped
 LEAST_LOOK_S = 0.1
@@ -56,12 +52,11 @@ class OnDemand(Keys):
         self._deleting: set[bytes] = set()  # or importing
         self._looking_up: set[bytes] = set()
         self._found: set[bytes] = set()  # that exist, until their next start or deletion
-        self._sleepers = Sleepers(shard.site.clock, shard.site.post, shard.site.stops)
+        self._sleepers: Sleepers | None = None  # from the first idle stop of a `Durable`
         shard.site.partitions[shard.kind] += 1
 
     def close(self) -> None:
         self.shard.site.partitions[self.shard.kind] -= 1
-        self._sleepers.close()
         for timer in (self._timer, self._rest):
             if timer is not None:
                 timer.cancel()
@@ -92,7 +87,7 @@ class OnDemand(Keys):
             self._needed_at = self._now()
         if first is None:
             self.shard.refuse(key, lambda: DoesNotStart("it has retired"), lambda _: True)
-        elif type(first.caller) is Wake and self._sleepers.defer(first.caller):
+        elif self._sleepers and self._sleepers.defers(first):
             self.shard.take(key, lambda message: message is first)
             self.settle(key)
         elif not first.origin.creates and key not in self._found:
@@ -121,7 +116,7 @@ class OnDemand(Keys):
         confirmed: bool | None = None
         try:
             if message.request.method == CONFIRM:
-                confirmed = await confirms(await self._parts(key), *message.request.args)
+                confirmed = await shard.storage().confirms(key, message.request.args)
             elif not await self._exists(key):
                 refusal = NotCallable(NO_ENTITY, reason="no entity")
             await shard.lease.decided()  # the answer is right only if there was no other owner
@@ -149,12 +144,7 @@ class OnDemand(Keys):
         assert isinstance(states, StatesByKey)
         if states.has(key) or any(one.request.method == RECONCILE for one in self._waiting(key)):
             return True
-        if shard.site.stores.has_reminders(shard.lease.name) and await shard.reminders().statuses(key):
-            return True
-        return bool(await self._parts(key))
-
-    async def _parts(self, key: bytes) -> dict[bytes, bytes]:
-        return (await self.shard.stored().load(key).result())[1] if self.shard.may_have_stored() else {}
+        return (storage := shard.stored()) is not None and await storage.has(key)
 
     def is_busy(self) -> bool:
         return bool(self._deleting)
@@ -175,13 +165,13 @@ class OnDemand(Keys):
             if self._timer is None:
                 self._look_later(kind.idle_after_s)
         self._used[key] = self._now()
-        if key in self._sleepers.by_key:
+        if self._sleepers is not None:
             self._sleepers.starts(key)
         return shard.activate(key, fence)[0]
 
     def began(self, activation: Activation) -> None:
         self.shard.started_well(activation.key)
-        if activation.key in self._sleepers.by_key:
+        if self._sleepers is not None:
             self._sleepers.began(activation.key)
 
     def gone(self, activation: Activation) -> None:
@@ -210,36 +200,22 @@ class OnDemand(Keys):
         states = self.shard.states
         assert isinstance(states, StatesByKey)
         handled = activation.control and activation.control.cell.last_message()
-        edit = after_deletion if getattr(handled, "method", None) == DELETE else None
         await states.delete(activation.key, activation.fence)
         activation.deleted()
-        await self._erase_stored(activation.key, activation.remains(), edit)
-
-    async def _erase_stored(self, key: bytes, kept: dict[bytes, bytes] | None, edit: Edit | None) -> bool:
-        """Delete the stored state and the reminders of a key. Returns whether it had a stored state.
-
-        Reminders go last: if the node dies in between, one that makes the entity retire does so again.
-        """
-        shard, found = self.shard, list[bool]()
-        erased = (
-            shard.stored().erase(key, partial(found.append, True), kept=kept, edit=edit)
-            if shard.may_have_stored()
-            else None
-        )
-        for pending in (erased, shard.reminders().cancel(key, None)):
-            if pending is not None:
-                await pending.result()
-        return bool(found)
+        if (storage := self.shard.stored()) is not None:
+            by_deletion = getattr(handled, "method", None) == DELETE
+            await storage.erase(activation.key, activation.remains(), by_deletion=by_deletion)
 
     async def _delete(self, message: Message, fence: int) -> None:
         """Delete an entity that does not run. That uses up `fence`, so all earlier runs are deleted, and the next has a higher one."""
         shard, key, states = self.shard, message.key, self.shard.states
         assert isinstance(states, StatesByKey)
         try:
-            existed = bool(await shard.reminders().of(key)) or states.has(key)
+            had_checkpoint = states.has(key)
             if not await shard.lease.persist(partial(states.delete, key, fence)):
                 raise ClaimLost(shard.describe(key), fence)
-            message.reply(await self._erase_stored(key, None, after_deletion) or existed)
+            had_more = (storage := shard.stored()) is not None and await storage.delete(key)
+            message.reply(had_checkpoint or had_more)
         except QuorateError as error:
             why = "its node no longer owns its shard" if isinstance(error, ClaimLost) else str(error)
             text = f"{shard.describe(key)} may not have been deleted, or only in part: {why}"
@@ -253,7 +229,7 @@ class OnDemand(Keys):
     async def _import(self, message: Message) -> None:
         try:
             message.reply(
-                await self.shard.site.importer(self.shard, message.key, message.request.args, runs=False)
+                await self.shard.storage().import_state(message.key, message.request.args, runs=False)
             )
         except CalleeExited as error:
             message.fail(error)
@@ -267,7 +243,7 @@ class OnDemand(Keys):
     def rest_s(self) -> float | None:
         states = self.shard.states
         assert isinstance(states, StatesByKey)
-        busy = self._used or self._deleting or self._looking_up or self._sleepers.by_key
+        busy = self._used or self._deleting or self._looking_up or self._sleepers
         if busy or self._now() - self._needed_at < LEAST_REST_S or not states.at_rest():
             return None
         return self._usual_rest_s()
@@ -362,6 +338,7 @@ class OnDemand(Keys):
         return bool(shard.lease.valid()) and not is_needed
 
     def _let_sleep(self, entity: Activation) -> None:
-        if not self.shard.over:
+        if self.shard.description.durable and not self.shard.over:
+            self._sleepers = self.shard.storage().sleepers
             self._sleepers.stops(entity)
         entity.end(SAVED)

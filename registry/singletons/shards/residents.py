@@ -29,7 +29,6 @@ from quorate.registry.records.singleton_records import (
     encode_failure,
     encode_spec,
 )
-from quorate.registry.state.outbox.stored import report_removal
 
 from .activation import Activation
 from .by_key import StatesByKey
@@ -165,12 +164,8 @@ class Residents(Keys):
         assert isinstance(shard.states, StatesByKey)
         self._forget_failures(key)
         await shard.states.delete(key, spec.revision)
-        if shard.may_have_stored():
-            await report_removal(self._site.node, key, (await shard.stored().load(key).result())[1])
-        erased = shard.stored().erase(key, kept={}) if shard.may_have_stored() else None
-        for pending in (erased, shard.reminders().cancel(key, None)):
-            if pending is not None:
-                await pending.result()
+        if (storage := shard.stored()) is not None:
+            await storage.remove(key)
         deletions = [Delete(records + key) for records in (WANTS, JOBS, FAILURES)]
         await shard.lease.txn([unchanged(WANTS + key, spec.revision)], deletions)
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from quorate.consensus import Compare, Op, StoreError
 from quorate.core import (
@@ -30,7 +30,6 @@ from quorate.core import (
     MailboxFull,
     Pid,
     ProcessControl,
-    QuorateError,
     Request,
     SubjectLogger,
     TooLarge,
@@ -43,17 +42,11 @@ from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.logs import log_about
 from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
-from quorate.registry.records.keys import STORED, decode_name
+from quorate.registry.records.keys import decode_name
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.records.state_events import Drop, Step
 from quorate.registry.routing.messages import IF_EXISTS, WAKE
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
-from quorate.registry.state.due.delivery import Deliveries, Due
-from quorate.registry.state.due.reminder import Reminder
-from quorate.registry.state.due.waker import Wake, Waker
-from quorate.registry.state.stores.hints import EXPIRING
-from quorate.registry.state.stores.owned import Owned
-from quorate.registry.state.stores.records import Stored
 
 from .activation import LOOK_S, Activation, Handed, States
 from .intake import Intake, Work, work_of
@@ -62,10 +55,8 @@ from .lifecycle import DELETED, Event, Stage
 from .message import LIBRARY, URGENT, Message, Origin
 from .pacer import Countdown
 from .quiescence import Alone, Patience, Quiescence
+from .storage import ShardStorage
 from .stragglers import Stragglers
-
-if TYPE_CHECKING:
-    from quorate.registry.state.due.shared_reminders import Reminders
 
 _CANCELLED = "%s still has %s in progress after %.0f s, so they are cancelled"
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
@@ -183,11 +174,9 @@ class Shard:
         "_on_idle",
         "_process",
         "_quiescing",
-        "_reminders",
-        "_stored",
+        "_storage",
         "_stragglers",
         "_waiting_bytes",
-        "_waker",
         "active",
         "begun",
         "crash",
@@ -212,7 +201,6 @@ class Shard:
         "unsavable",
         "used",
         "waiting",
-        "was_durable",
     )
 
     def __init__(
@@ -253,18 +241,11 @@ class Shard:
         self.holder = holder
         self._quiescing = self._jobs_held = self._finishing = False
         self._change: asyncio.Future[None] | None = None
-        self._stored: Owned | None = None
-        self._reminders: Reminders | None = None
-        self._waker: Waker | None = None
+        self._storage: ShardStorage | None = None
         self._process: Pid | None = None
-        record = None if self.description.durable else self.site.store.peek(STORED + lease.name).value
-        self.was_durable = record is not None and bool(Stored.decode(record).store)
         self.states = policy.states(self, holder)
         self.keys = policy.keys(self)
-        if self.site.stores.has_reminders(lease.name):
-            self.reminders()
-        if not policy.alone:
-            self.read_hints()
+        self.stored()
 
     def describe(self, key: bytes) -> str:
         """An object in the words of the log."""
@@ -463,20 +444,13 @@ class Shard:
     def idle_s(self) -> float:
         """For how long it has nothing to do, unless a message arrives. 0 if it has work, or cannot tell."""
         busy = self.active or self.waiting or self.turn.locked()
-        if busy or self.over or not self.begun or not (self._stored is None or self._stored.at_rest):
+        if busy or self.over or not self.begun:
             return 0.0
-        if self._reminders is not None and not self._reminders.is_empty:
-            return 0.0
-        if self._waker is None:
-            return 0.0 if self.site.stores.has_hints(self.lease.name) else inf
-        if not self._waker.is_settled:
-            return 0.0
-        hint = self._waker.next_hint()
-        return inf if hint is None else hint.left_s(self.site.clock.wall())
+        return inf if (storage := self.stored()) is None else storage.idle_s()
 
     def last_marks(self) -> Sequence[Op]:
-        """What the coordination store still has to learn of the writes to the state store."""
-        return () if self._stored is None else self._stored.last_mark()
+        """See `ShardStorage`."""
+        return () if self._storage is None else self._storage.last_marks()
 
     async def mark_merge(self) -> None:
         await self.holder.mark_merge()
@@ -530,15 +504,12 @@ class Shard:
         if change is not None:
             change.set_result(None)
         if self.over and not self.active and (on_end := self._on_end) is not None:
-            if self._reminders is not None:
-                self._reminders.stop()
-            if self._waker is not None:
-                self._waker.stop()
+            if self._storage is not None:
+                self._storage.stop()
             if self._process is not None:
                 self.site.kernel.stop_process(self._process, SAVED)
             # They refer to this shard.
-            self._on_end = self._stored = self._reminders = self._waker = self._stragglers = None
-            self._on_idle = None
+            self._on_end = self._on_idle = self._storage = self._stragglers = None
             on_end()
 
     # While the node drains
@@ -679,38 +650,6 @@ class Shard:
         self.site.report("messages to %s were dropped, because too many wait", key, self.lease.fence)
         message.refuse(MailboxFull(f"{held} wait for {self.describe(key)}; the call was not handled"))
         return False
-
-    def _remind(self, due: Due) -> None:
-        if not self.over:
-            self.deliver(due.reminder.key, due.request(self.kind))
-
-    def _wake(self, wake: Wake) -> None:
-        if wake.in_vain:
-            text = "the state of %s has unsent messages, which wait until the class is a Durable again"
-            self.site.report(text, wake.key or self.lease.name, self.lease.fence)
-        elif wake.key.startswith(EXPIRING):
-            self.site.task(self._expire_replies(wake))
-        elif not self.over:
-            self.deliver(wake.key, Request(WAKE, (), {}, wake))
-
-    async def _expire_replies(self, wake: Wake) -> None:
-        """This is no message, so it neither starts the object nor keeps it running. It is repeated while the hint stays."""
-        from quorate.registry.objects.durable.kept_replies import DAY_S, expire_stored
-
-        one = self.active.get(key := wake.key.removeprefix(EXPIRING))
-        with suppress(QuorateError, RuntimeError):  # the object or `Owned` reports why it cannot save
-            is_open = self.is_open and self.lease.valid() is True
-            if is_open and (one is None or not self.description.durable):
-                writes = partial(
-                    expire_stored, self.site.clock.wall(), getattr(self.kind, "once_for_s", DAY_S)
-                )
-                await self.stored().revise(key, writes).result()
-            elif is_open and one is not None and one.runtime and one.stage is Stage.RUNNING:
-                await one.runtime.expire_replies()
-        wake.waker.again(wake, wake.next_delay_s())
-
-    def _moves(self) -> bool:
-        return not (self.is_open or self.over) and bool(self.lease.valid())
 
     def answered(self, message: Message) -> None:
         self._chained.pop(message, None)
@@ -868,7 +807,13 @@ class Shard:
 
     def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
         """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
-        one = self.active[key] = Activation(self, key, fence, self.states.record(key))
+        storage, record = self._storage, self.states.record(key)
+        one = (
+            Activation(self, key, fence, record)
+            if storage is None
+            else storage.activation(key, fence, record)
+        )
+        self.active[key] = one
         if key:
             self.site.fitness.starts(one)
         for message in self._take_waiting(key) if self.waiting else ():
@@ -912,8 +857,8 @@ class Shard:
             self.site.fitness.gone(one, self._class_name)
         if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
             self.waiting[one.key] = unbegun
-        if self._waker is not None:
-            self._waker.gone(one.key)
+        if self._storage is not None:
+            self._storage.gone(one.key)
         self.keys.gone(one)
         self.steer()
         self._changed()
@@ -1021,64 +966,28 @@ class Shard:
         return self.keys.exists(one)
 
     async def erase(self, one: Activation) -> None:
-        """A singleton that leaves remains starts again, dormant, and retires once more when they are gone."""
-        if one.is_entity or not (kept := one.remains()):
-            await self.keys.erase(one)
-            return
-        one.deleted()
-        for pending in (self.stored().erase(one.key, kept=kept), self.reminders().cancel(one.key, None)):
-            if pending is not None:
-                await pending.result()
+        await self.keys.erase(one)
 
     def end_retired(self, one: Activation) -> None:
         one.end(self.policy.retired_reason)
 
-    def may_have_stored(self) -> bool:
-        """Whether the class is `Durable`, or was."""
-        stored = Stored.decode(self.site.store.peek(STORED + self.lease.name).value)
-        return self.description.durable or stored.store == self.site.stores.homes.of(stored).states.name
+    # Stored state
 
-    def stored(self) -> Owned:
-        """The way to the state store."""
-        if self._stored is None:
-            lease = self.lease
-            self._stored = Owned(
-                self.site.stores, lease, lambda: not self.over and bool(lease.valid()), self._watcher
-            )
-        return self._stored
+    def storage(self) -> ShardStorage:
+        """The way to store something."""
+        if self._storage is None:
+            self._storage = self.site.storage.get().of_shard(self)
+            if not self.over:
+                self._storage.open()
+        return self._storage
 
-    def is_due(self, key: bytes) -> bool:
-        """Whether the time of an object's hint has come."""
-        return self._waker is not None and self._waker.is_due(key)
-
-    def read_hints(self) -> None:
-        """The state store may have hints that this owner does not know."""
-        if not self.over and self.site.stores.has_hints(self.lease.name):
-            self._watcher().open()
-
-    def _watcher(self) -> Waker:
-        if self._waker is None:
-            site = self.site
-            self._waker = Waker(self.stored(), site.stores, site.wakes, self.active.__contains__, self._wake)
-            if self.over:  # a write has ended after the shard
-                self._waker.stop()
-        return self._waker
-
-    def owed_reminders(self) -> list[Reminder]:
-        return [] if self._reminders is None else self._reminders.deliveries.owed()
-
-    def reminders(self) -> "Reminders":
-        """Those of earlier owners are delivered from the first call on."""
-        if self._reminders is None:
-            from quorate.registry.state.due.shared_reminders import Reminders
-
-            site, runs = self.site, self.active.__contains__ if self.description.durable else None
-            name, kind = self.lease.name, self.kind.__qualname__
-            deliveries = Deliveries(
-                name, kind, site.clock, site.due, self._remind, self.log, self._moves, site.failures
-            )
-            self._reminders = Reminders(self.stored(), site.reminders, deliveries, runs)
-        return self._reminders
+    def stored(self) -> ShardStorage | None:
+        """`storage`, or None if the class is no `Durable`, and no owner of the shard has stored anything."""
+        if self._storage is None and not self.description.durable:
+            of_node = self.site.storage.in_use()
+            if of_node is None or not of_node.has_any(self.lease.name):
+                return None
+        return self.storage()
 
 
 def _is_held(one: Activation) -> bool:

@@ -2,7 +2,7 @@
 
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -30,12 +30,6 @@ from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import partition_spec
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
-from quorate.registry.state.due.stock import ReminderStock
-from quorate.registry.state.due.waker import wakes_of_node
-from quorate.registry.state.outbox.post import Post
-from quorate.registry.state.outbox.stored import report_removal
-from quorate.registry.state.stores.owned import Stores
-from quorate.registry.state.stores.port import StateStore
 from quorate.registry.timetable import Budget
 
 from .deadline import Deadline
@@ -44,6 +38,7 @@ from .message import Message
 from .pacer import Pacer
 from .saves import Saves
 from .state_reports import StateReports
+from .storage import StorageOnDemand
 
 if TYPE_CHECKING:
     from quorate.registry.objects.children import Children
@@ -66,7 +61,7 @@ class HostConfig:
 
 
 class ShardListener(Protocol):
-    """Hears of all activations, while somebody watches any object. `registry/singletons/stories/` implements it."""
+    """Hears of all activations, while somebody watches any object. `quorate/operations/stories/` implements it."""
 
     def arrived(self, shard: bytes, message: Message) -> None: ...
 
@@ -87,7 +82,7 @@ class Site:
         transport: SingletonTransport,
         config: HostConfig,
         ref: Callable[[bytes, bytes], Ref[Any]],
-        states: StateStore | None,
+        storage: StorageOnDemand,
     ) -> None:
         self.node = node
         self.kernel = node.lowlevel.kernel
@@ -104,37 +99,26 @@ class Site:
         self.drains: list[Deadline] = []  # of the drains in progress, which add and remove them
         self.pid = transport.pid
         self.ref = ref
-        self.post = Post(node, store, directory, ref, transport.task)
+        self.storage = storage
         self.failures = Failures(self.class_of)
         self.fitness = Fitness()
         self.reports = StateReports(self.clock, self.failures)
         self.saves = Saves(self.clock, self.task)
         self.listener: ShardListener | None = None
         self.on_work: Callable[[], object] = lambda: None
-        self.importer: Callable[..., Awaitable[object]]  # see `entities/imports.py`
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.due = Budget(self.clock, self.starts)
-        self.wakes = wakes_of_node(self.clock, self.due)
         self.stops = Backlog(self.clock)
         self.pacer = Pacer(node, store.session, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities
         self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
         self.groups = TxnGroups(store, self.clock)
         self.job_watch = JobWatch(store)
-        self.stores = Stores(
-            store,
-            self.groups,
-            self.clock,
-            node.lowlevel.kernel.scheduler.overtime,
-            transport.task,
-            states,
-            partial(report_removal, node),
-        )
-        self.reminders = ReminderStock(self.stores)
         node.exports.export(Versioned, "quorate.Versioned")
         self.no_state = self.encode_state(None, "None")
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool | Pause]] = (0, lambda: False)
+        self._has_warned_of_idle = False
         self._kinds: set[type] = set()  # classes whose state types are exported
         if (timing := timing_with_grace(store)) is not None and isinstance(store.session, NodeSession):
             node.lowlevel.kernel.may_pause = True
@@ -153,12 +137,18 @@ class Site:
         """While this node drains: the times of the drain that ends first."""
         return min(self.drains, key=lambda one: one.ends_at) if self.drains else None
 
-    def import_with(self, importer: Callable[..., Awaitable[object]]) -> None:
-        self.importer = importer
-
     def watch_work(self, on_work: Callable[[], object]) -> None:
         """For the harness: call back when a job begins a run, and when a loop has saved a checkpoint."""
         self.on_work = on_work
+
+    def warn_of_idle_partitions(self) -> None:
+        """Tell a program that asks for owners why some are missing, once. A `Sandbox` does not fail on this logger."""
+        if not self._has_warned_of_idle:
+            self._has_warned_of_idle = True
+            logging.getLogger("quorate.node").warning(
+                "an idle shard of entities has no owner, so show() gives owner=None for its entities, and partitions() omits it. "
+                "If you need an entity's owner, call the entity first"
+            )
 
     def listen(self, listener: ShardListener | None) -> None:
         self.listener = listener

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import blake2b
+from inspect import isawaitable
 from typing import Any, Protocol
 
 from quorate.core import Clock, DecodeError, Exit, Request, pack
@@ -24,6 +25,7 @@ from quorate.registry.records.keys import decode_name, holds_singletons, partiti
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
 from quorate.registry.routing import messages
 from quorate.registry.routing.messages import REENTRANT_REMINDER
+from quorate.registry.state.transactions.plain_call import plain_call
 from quorate.registry.state.transactions.way import Way, running_way
 from quorate.registry.timetable import SET_S, Budget, Timetable
 
@@ -68,6 +70,12 @@ class Due:
     def current(self) -> bool:
         """False if the reminder was cancelled or replaced meanwhile."""
         return self.deliveries.is_current(self.reminder)
+
+    async def run_on(self, server: Any) -> None:
+        """Call the method, outside of any transaction."""
+        method = server._quorate_methods.get(self.reminder.method)
+        run = ReminderRun(server, server._quorate_cell.kernel, method, self)
+        await run.run(None, partial(plain_call, isawaitable, method, server))
 
     def request(self, kind: Any) -> Request:
         """This message for an object of that class."""

@@ -18,10 +18,11 @@ from typing import NamedTuple
 
 from quorate.consensus import KeyValue
 from quorate.core import pack, unpack
+from quorate.registry.records.keys import STATE_STORE
 
 from .port import Fence
 
-CLUSTER_ID = b"sb/"
+CLUSTER_ID = STATE_STORE
 SETTING = b"sb/states"
 IS_COPY = b"sb/copy"
 CHALLENGE = b"sb/challenge"

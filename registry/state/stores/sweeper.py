@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
-from typing import NamedTuple
 
 from quorate.consensus import Delete, Event, Get, KeyValue, Op, Put, Watch, absent, unchanged
 from quorate.core import Backlog, Subject, sleep, slices, timeout
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name, is_partition
+from quorate.registry.records.statuses import Hidden
 
 from .checked import FENCES_AT_ONCE
 from .homes import Home, States
@@ -30,13 +30,6 @@ log = logging.getLogger("quorate.registry")
 
 RETRY_S = 5.0
 AT_ONCE = 100  # names in one round
-
-
-class Hidden(NamedTuple):
-    """What a node's state store lacks: `states` in the coordination store or its tables, and `owners` whose states only another store can count."""
-
-    states: int
-    owners: int
 
 
 class Sweeper:

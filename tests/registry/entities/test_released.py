@@ -8,6 +8,7 @@ import pytest
 
 import quorate
 from quorate.consensus import Delete
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.routing.delivery_machine import Delivery
@@ -408,7 +409,7 @@ def test_an_upgraded_cluster_releases_nothing_until_its_states_are_moved():
         await sim.run_for(HINTED_S + RELEASED_S)
         assert any(owners(sim)) and (await sim.start("n1", sim.node("n1").entities(Cart).show("x"))).owner
         await sim.start(
-            "n1", sim.node("n1").singletons.lowlevel.states_move.begin("coordination")
+            "n1", node_storage(sim.node("n1").singletons).mover.requests.begin("coordination")
         )  # where they are
         await sim.run_for(RELEASED_S)
         assert owners(sim) == []

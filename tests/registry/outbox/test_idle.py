@@ -5,6 +5,7 @@ from itertools import count, islice
 
 import pytest
 
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.operations.outbox import failing_here
 from quorate.registry.records.keys import encode_name
 from quorate.registry.state.outbox import receiver
@@ -21,12 +22,12 @@ def runs(pair, key):
 
 
 def listed(pair):
-    site = pair.sim.node(pair.stage.owner(pair.a)).singletons.lowlevel.catalog.site
+    site = pair.sim.node(pair.stage.owner(pair.a)).singletons.lowlevel.site
     return [(one["state"], one["args"]) for one in failing_here(site.node, site.post, None, True)["messages"]]
 
 
 async def stored(pair, one):
-    states = pair.sim.node(FIRST).singletons.lowlevel.catalog.site.stores.states
+    states = node_storage(pair.sim.node(FIRST).singletons).stores.states
     return await states.load(encode_name(pair.stage.owned_as(one)), encode_name(one.key))
 
 

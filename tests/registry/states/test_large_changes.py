@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.hashing import hash64
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.errors import StaleFence
@@ -20,7 +21,7 @@ def while_deleting(story):
     """Await `story(states, deleting, hashed)`. `hashed` grows with the parts that were placed."""
 
     async def on_node(node):
-        states, hashed = node.singletons.lowlevel.catalog.site.stores.states, []
+        states, hashed = node_storage(node.singletons).stores.states, []
         await states.save(b"owner", b"key", Fence(0, 1, 1), {})
         await states.save(b"owner", b"key", Fence(0, 1, 2), PARTS)
         with patch.object(buckets, "hash64", lambda part: hashed.append(part) or hash64(part)):

@@ -9,6 +9,7 @@ import pytest
 
 from quorate import Durable, Name, StateUnavailable, Table
 from quorate.consensus import Delete, Put
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.state_tables import SimStates
 from quorate.jepsen_like.simulation.tables import Tables
@@ -128,11 +129,11 @@ class Cluster:
         return self.sim.node("n1")
 
     async def begin(self, address):
-        await self.sim.start("n1", self.node.singletons.lowlevel.states_move.begin(address))
+        await self.sim.start("n1", node_storage(self.node.singletons).mover.requests.begin(address))
 
     async def until(self, holds=lambda status: status.phase == "settled"):
         for _ in range(500):
-            if holds(status := await self.node.singletons.lowlevel.states_move.status()):
+            if holds(status := await node_storage(self.node.singletons).mover.requests.status()):
                 return status
             await self.sim.run_for(0.1)
         raise AssertionError(status)
@@ -361,7 +362,7 @@ def test_another_address_of_the_source_changes_nothing(cluster):
         await c.add()
         for address in (OLD, "postgresql://alias/app"):
             await c.begin(address)
-            assert (await c.node.singletons.lowlevel.states_move.status())[:3] == ("settled", "", OLD)
+            assert (await node_storage(c.node.singletons).mover.requests.status())[:3] == ("settled", "", OLD)
 
 
 @pytest.mark.parametrize(
@@ -397,7 +398,7 @@ def test_a_move_is_refused_with_its_cure(cluster, trouble, message):
         with pytest.raises(StateUnavailable, match=message) as refusal:
             await c.begin(NEW)
         assert "s3cret" not in str(refusal.value)
-        assert (await c.node.singletons.lowlevel.states_move.status()).phase == "settled"
+        assert (await node_storage(c.node.singletons).mover.requests.status()).phase == "settled"
         assert await c.add() == {2}
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 import quorate
+from quorate.durable.hosting.node_storage import node_storage
 from quorate.registry.errors import StateUnavailable
 from quorate.registry.state.stores.sqlite import SqliteStates
 from tests.quorate.node_in_thread import free_port
@@ -38,7 +39,7 @@ def test_the_probe_fails_until_the_states_of_a_single_node_are_accepted(tmp_path
             f"a@127.0.0.1:{await free_port()}", data_dir=tmp_path / "a", **settings
         ) as node:
             await node.ready()
-            tenancy = node.singletons._parts.host.site.stores.tenancy
+            tenancy = node_storage(node.singletons).stores.tenancy
             for attempt in (lambda: tenancy.require(b"owner"), lambda: tenancy.probe(write=False)):
                 with pytest.raises(StateUnavailable, match="belongs to another cluster"):
                     await attempt()

@@ -9,11 +9,13 @@ from math import inf
 
 from quorate.core import Backlog, Clock
 from quorate.registry.records.hint import Hint
+from quorate.registry.singletons.shards.activation import Activation
+from quorate.registry.singletons.shards.message import Message
 from quorate.registry.state.due.waker import REVIEW_S, Wake
 from quorate.registry.state.outbox.post import Post, Stalled
 from quorate.registry.timetable import WAIT_S
 
-from .activation import Activation
+from .activation import StoredActivation
 
 
 @dataclass(slots=True)
@@ -29,26 +31,29 @@ class _Sleeper:
 
 
 class Sleepers:
-    """`starts` and `began` are for the keys in `by_key`."""
+    """See the port."""
 
     def __init__(self, clock: Clock, post: Post, stops: Backlog) -> None:
         self._clock, self._post, self._stops = clock, post, stops
-        self.by_key: dict[bytes, _Sleeper] = {}
+        self._by_key: dict[bytes, _Sleeper] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._by_key)
 
     def stops(self, entity: Activation) -> None:
         """An idle entity has saved its state."""
-        if entity.mail is None or entity.runtime is None or not entity.mail.sender.is_stalled:
+        runtime = entity.durable if isinstance(entity, StoredActivation) else None
+        if runtime is None or runtime.mail is None or not runtime.mail.sender.is_stalled:
             return
-        reminders, outbox = entity.runtime.reminders, entity.mail.sender.suspend()
+        reminders, outbox = runtime.reminders, runtime.mail.sender.suspend()
         sleeper = _Sleeper(outbox, None if reminders is None else reminders.earliest())
-        self.by_key[entity.key] = sleeper
+        self._by_key[entity.key] = sleeper
         for call in outbox.calls.values():
             call.add_done_callback(lambda _: sleeper.wake_in(0.0))
 
-    def defer(self, wake: Wake) -> bool:
-        """Have a wake repeated later, if its entity has nothing to do yet. Returns whether it is."""
-        sleeper, clock = self.by_key.get(wake.key), self._clock
-        if sleeper is None:
+    def defers(self, message: Message) -> bool:
+        wake, sleeper, clock = message.caller, self._by_key.get(message.key), self._clock
+        if sleeper is None or type(wake) is not Wake:
             return False
         reminder_s = inf if sleeper.reminder is None else sleeper.reminder.left_s(clock.wall())
         left_s = min(sleeper.outbox.left_s(clock.monotonic()), reminder_s, WAIT_S)
@@ -59,12 +64,13 @@ class Sleepers:
 
     def starts(self, key: bytes) -> None:
         """What is known of its times is void from now on. Its messages stay listed, because the start may fail."""
-        self.by_key[key].outbox.until = -inf
-        self.by_key[key].wake_in(REVIEW_S)
+        if (sleeper := self._by_key.get(key)) is not None:
+            sleeper.outbox.until = -inf
+            sleeper.wake_in(REVIEW_S)
 
     def began(self, key: bytes) -> None:
-        if key in self.by_key:
-            self._post.release(self.by_key.pop(key).outbox)
+        if key in self._by_key:
+            self._post.release(self._by_key.pop(key).outbox)
 
     def close(self) -> None:
-        self._stops.add(self.began, list(self.by_key))
+        self._stops.add(self.began, list(self._by_key))

@@ -1,7 +1,7 @@
 """Tells all nodes that the state store has lost writes, so that what is due in the older states runs without a call.
 
 An owner notices a loss at its next read or write, and the oldest member by its `Audit`. That node puts the record `LOSS`. Then all
-owners check their claims, the objects of an ended claim start again, and `partitions/alarms.py` starts the released partitions.
+owners check their claims, the objects of an ended claim start again, and `hint_search.py` starts the released partitions.
 For the claims that end, see `stores/losses.py`.
 """
 
@@ -12,16 +12,20 @@ from functools import partial
 from math import inf
 
 from quorate.consensus import Event, Put, StoreError, Watch
+from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.shard import Shard
 from quorate.registry.singletons.shards.site import Site
-from quorate.registry.state.outbox.post import Failing, Stalled, can_save
+from quorate.registry.state.outbox.post import Failing, Post, Stalled, can_save
 from quorate.registry.state.stores.checked import Adapted
 from quorate.registry.state.stores.homes import States
 from quorate.registry.state.stores.losses import NO_PART, Audit, history_of
+from quorate.registry.state.stores.owned import Stores
 from quorate.registry.state.stores.port import Fence
 from quorate.registry.state.stores.records import LOSS
 from quorate.registry.state.stores.tenancy import Tenancy
+
+from .shard_storage import storage_of, stored_by
 
 log = logging.getLogger("quorate.registry")
 
@@ -30,8 +34,8 @@ UNCHECKED = ". A write that was under way may have landed on them. To prevent th
 
 
 class LossWatch:
-    def __init__(self, site: Site, shards: Mapping[bytes, Shard]) -> None:
-        self._site = site
+    def __init__(self, site: Site, shards: Mapping[bytes, Shard], stores: Stores, post: Post) -> None:
+        self._site, self._stores, self._post = site, stores, post
         self._shards = shards
         self._watch: Watch | None = None
         self._audit: Audit | None = None
@@ -49,10 +53,10 @@ class LossWatch:
     def look(self) -> None:
         """Call this periodically."""
         site = self._site
-        if site.now() < self._round_at or (tenancy := site.stores.tenancy) is None or tenancy.has_eras:
+        if site.now() < self._round_at or (tenancy := self._stores.tenancy) is None or tenancy.has_eras:
             return
         oldest = min((one.session for one in site.directory.members.values() if one.has_states), default=None)
-        audits = oldest == site.store.session.id and not site.stores.homes.layout().moves
+        audits = oldest == site.store.session.id and not self._stores.homes.layout().moves
         self._audit_only(tenancy if audits and site.store.session.valid() else None)
         self._round_at = inf
         site.task(self._round())
@@ -63,15 +67,15 @@ class LossWatch:
             self._audit = None
         if self._audit is None and tenancy is not None:
             site, fence_of = self._site, partial(self._fence_of, tenancy)
-            self._audit = Audit(tenancy, site.store, site.clock, site.stores.losses, fence_of)
+            self._audit = Audit(tenancy, site.store, site.clock, self._stores.losses, fence_of)
 
     async def _fence_of(self, tenancy: Tenancy, name: bytes) -> Fence | None:
         """A node makes one call at a time for each owner."""
         read, shard = partial(tenancy.database.fence, name), self._shards.get(name)
-        return await (read() if shard is None else shard.stored().run(read, patience_s=0).result())
+        return await (read() if shard is None else storage_of(shard).owned().run(read, patience_s=0).result())
 
     async def _round(self) -> None:
-        stores, audit = self._site.stores, self._audit
+        stores, audit = self._stores, self._audit
         with suppress(Exception):  # probes and owners report a database that does not reply
             if audit is not None:
                 await audit.look()
@@ -85,12 +89,13 @@ class LossWatch:
 
     def _lost(self, _: Sequence[Event]) -> None:
         site = self._site
-        site.stores.losses.follow()
+        self._stores.losses.follow()
         site.starts.add(lambda shard: site.task(self._check(shard)), list(self._shards.values()))
-        site.starts.add(_wake, list(site.post.failing.values()))
+        site.starts.add(_wake, list(self._post.failing.values()))
 
     async def _check(self, shard: Shard) -> None:
-        if not shard.over and shard.may_have_stored() and await shard.stored().has_lost_a_claim():
+        storage = None if shard.over else stored_by(shard)
+        if storage is not None and storage.may_have_states() and await storage.owned().has_lost_a_claim():
             self._site.starts.add(_touch, list(shard.active.values()))
 
 
@@ -106,7 +111,7 @@ def _report(states: States) -> None:
 
 def _touch(one: Activation) -> None:
     """If its claim has ended, the write is refused, and the object starts again."""
-    journal = None if one.runtime is None else one.runtime.journal
+    journal = one.runtime.journal if isinstance(one.runtime, DurableRuntime) else None
     if journal is not None and can_save(journal):
         journal.change_apart(NO_PART, None)
         journal.save_later()

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from quorate.core import Clock, ProcessNode
+from quorate.core import Clock, ProcessNode, Timer
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.registry.errors import ClaimLost, SingletonError
 from quorate.registry.records.addresses import Address, describe
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from .story import Line, Story
     from .wording import Words
 
-WATCH_S = 10.0
+WATCH_S, LOOK_S = 10.0, 0.5
 WATCHED_LIMIT = 32  # objects
 LINES_LIMIT, LINES_PER_S = 1000, 200  # of each
 
@@ -39,7 +39,7 @@ class _Watch:
 
 
 class Stories:
-    """Call `look` periodically. `listen` sets the listener of all shards."""
+    """`listen` sets the listener of all shards."""
 
     def __init__(
         self, node: ProcessNode, shards: Mapping[bytes, Shard], listen: Callable[[ShardListener | None], None]
@@ -49,6 +49,7 @@ class Stories:
         self._shards = shards
         self._clock: Clock = node.lowlevel.runtime.clock
         self._story_of: Callable[[Address], Story | None] = self._watched_story
+        self._timer: Timer | None = None  # while any object is watched
         self._narrators: dict[object, Narrator] = {}  # by the `Dependents` of their objects
 
     def read(self, address: Address, cursor: Sequence[int]) -> "tuple[list[int], list[Line]]":
@@ -68,6 +69,7 @@ class Stories:
             self._set_listener(self)
             if (one := self._running(address)) is not None and self._story_of == self._watched_story:
                 self._join(one)
+        self._look_later()
         watch.until = self._clock.monotonic() + WATCH_S
         watch.story.tell_gap(self._clock.wall(), self._node.name)
         identity = [self._node.lowlevel.creation, watch.number]
@@ -83,7 +85,15 @@ class Stories:
             for one in shard.active.values():
                 self._join(one)
 
-    def look(self) -> None:
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look_later(self) -> None:
+        if self.watched and self._timer is None:
+            self._timer = self._node.lowlevel.runtime.clock.call_later(LOOK_S, self._look)
+
+    def _look(self) -> None:
         for address in [
             address for address, one in self.watched.items() if one.until <= self._clock.monotonic()
         ]:
@@ -98,6 +108,8 @@ class Stories:
                     self._node.lowlevel.kernel.listener = None
                     self._set_listener(None)
                     self._narrators.clear()
+        self._timer = None
+        self._look_later()
 
     def _watched_story(self, address: Address) -> "Story | None":
         return self.watched[address].story if address in self.watched else None

@@ -13,6 +13,7 @@ from quorate.registry.questions import why_no_answer
 from quorate.registry.records.addresses import Address, describe
 
 from .pools import is_runner
+from .stories.stories import Stories
 
 SERVICE = "quorate.story"
 NODES_LIMIT = 16  # that are asked. In a larger cluster, the first lines after a move may be missed
@@ -30,11 +31,14 @@ class StoryOperations:
         self._singletons = singletons
         self._directory = singletons.lowlevel.survey.directory
         self._identity = identity
+        self.stories = Stories(node, singletons.lowlevel.parts.host.shards, singletons.lowlevel.site.listen)
+        singletons.lowlevel.stories = self.stories
         node.lowlevel.kernel.services[SERVICE] = self._serve
         node.lowlevel.admin.add("find_object", self._find)
         node.lowlevel.admin.add("story", self._story)
 
     def close(self) -> None:
+        self.stories.close()
         self._node.lowlevel.kernel.services.pop(SERVICE, None)
 
     async def _find(self, args: Any) -> object:
@@ -86,7 +90,7 @@ class StoryOperations:
         request.reply(self._read(*request.args[:3]))
 
     def _read(self, address: Address, cursor: Sequence[int], values: bool) -> list[Any]:
-        cursor, lines = self._singletons.lowlevel.stories.read((address[0], address[1]), cursor)
+        cursor, lines = self.stories.read((address[0], address[1]), cursor)
         plain, room = list[Any](), ANSWER_CHARS
         for line in reversed(lines):
             if (room := room - len(line.text) - len(line.with_values)) < 0:

@@ -1,0 +1,1 @@
+"""Joins stored state to the registry: the upper side of the port in `registry/singletons/shards/storage.py`."""
