@@ -15,11 +15,11 @@ from crc32c import crc32c
 
 from quorate import Node
 from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.reminders.pages import FAR_LIMIT, is_page
+from quorate.durable.stores import replica
+from quorate.durable.stores.hints import DUE, FRONT
+from quorate.durable.stores.port import StateWrite
 from quorate.registry.records.keys import annex_of, encode_name, entities_partition, sized
-from quorate.registry.state.due.pages import FAR_LIMIT, is_page
-from quorate.registry.state.stores import replica
-from quorate.registry.state.stores.hints import DUE, FRONT
-from quorate.registry.state.stores.port import StateWrite
 
 from .worker import LIMIT_S, for_each
 

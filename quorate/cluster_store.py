@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
     from quorate.consensus.raft import Raft
     from quorate.core import AdminClient
-    from quorate.registry.state.stores.voters import Replicas
+    from quorate.durable.stores.voters import Replicas
 
 log = logging.getLogger("quorate.consensus")
 
@@ -388,7 +388,7 @@ async def report_death(
 
 def replicas_of(node: ProcessNode, store: Store) -> "Replicas":
     """The replicas of `states="voters"` in the cluster of a replicated store. A member uses only those of the voters."""
-    from quorate.registry.state.stores.voters import Replicas
+    from quorate.durable.stores.voters import Replicas
 
     if is_replica(store):
         return Replicas(

@@ -9,10 +9,7 @@ A public signature names such a class as `"quorate.Pool"`, after `import quorate
 No module registers a type of message or error by being imported. So what a node can receive does not depend on what it has loaded.
 """
 
-import sys
-from collections.abc import Callable
 from importlib import import_module
-from importlib.util import find_spec
 
 # For a node with a data directory, or whose store is not in a database.
 OWN_STORE = """
@@ -26,8 +23,8 @@ CLASSES = """
 """
 # For a program that defines a `Durable`, or sets `states`. Any other loads it when it first meets stored state.
 STORED_STATE = """
-    durable.hosting.node_storage state_stores registry.state.due.pages registry.state.outbox.control registry.state.stores.key_index
-    registry.state.stores.transfer registry.state.stores.voters
+    durable.hosting.node_storage state_stores durable.reminders.pages durable.outbox.control durable.stores.key_index
+    durable.stores.transfer durable.stores.voters
 """
 # For a program that defines a periodic job.
 JOBS = "registry.objects.job_runner registry.singletons.shards.job_keeper registry.records.job_statuses"
@@ -37,18 +34,18 @@ CHILDREN = "registry.objects.blocking"
 POOLS = "pools.handle pools.runner"
 # Each is loaded by the call, the setting or the operator's command that needs it.
 ON_USE = """
-    operations.stories.cells registry.singletons.entities.contents registry.singletons.entities.mask operations.objects
+    operations.stories.cells durable.entities.contents durable.entities.mask operations.objects
     configuration.runner consensus.engines.etcd.address consensus.engines.sql.bulk_sqlite core.authentication.pem
     core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
-    registry.names.replacements registry.placement.forecast registry.state.stores.acceptance registry.state.stores.address watchdog.keeper
+    registry.names.replacements registry.placement.forecast durable.stores.acceptance durable.stores.address watchdog.keeper
     operations.names registry.names.survey registry.names.standbys registry.names.lock registry.names.sentry
     registry.names.nesting
-    registry.objects.durable.way_back registry.singletons.entities.imports registry.singletons.entities.lines
+    durable.objects.way_back durable.entities.imports durable.entities.lines
 """
 
 # Those that have names which are loaded at their first use.
-PACKAGES = "core", "hashing", "consensus", "consensus.raft", "registry", "pools"
+PACKAGES = "core", "hashing", "consensus", "consensus.raft", "registry", "durable", "pools"
 
 
 def load(*groups: str) -> None:
@@ -65,19 +62,3 @@ def load_all() -> None:
         package = import_module(f"quorate.{name}")
         for member in package.__all__:
             getattr(package, member)
-
-
-def exports(package: str, homes: dict[str, str]) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
-    """Return `__getattr__` and `__dir__` for a package. `homes` maps its modules to the names that are loaded at their first use."""
-    scope = vars(sys.modules[package])
-    modules = {name: package + home for home, names in homes.items() for name in names.split()}
-
-    def find(name: str) -> object:
-        if name in modules:
-            scope[name] = getattr(import_module(modules[name]), name)
-            return scope[name]
-        if name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}"):
-            return import_module(f"{package}.{name}")
-        raise AttributeError(f"module {package!r} has no attribute {name!r}")
-
-    return find, lambda: sorted({*scope, *modules})

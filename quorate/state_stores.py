@@ -21,13 +21,13 @@ from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import Clock, ConfigError, RealClock
 from quorate.core.values.passwords import without_password
 from quorate.core.values.saved_text import setting
-from quorate.registry import StateStore
-from quorate.registry.state.stores.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
-from quorate.registry.state.stores.redis_url import is_redis_url
-from quorate.registry.state.stores.tables import begins_with_tables
+from quorate.durable import StateStore
+from quorate.durable.stores.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
+from quorate.durable.stores.redis_url import is_redis_url
+from quorate.durable.stores.tables import begins_with_tables
 
 if TYPE_CHECKING:
-    from quorate.registry.state.stores.voters import VoterStates
+    from quorate.durable.stores.voters import VoterStates
 
 URLS_VARIABLE = "QUORATE_STATES_URLS"
 
@@ -59,7 +59,7 @@ class StateStores:
         module = "redis" if is_redis_url(address) else "postgres" if is_postgres_url(address) else ""
         if module and isinstance(clock, RealClock):  # a simulation has no threads
             with suppress(ImportError):  # `open` names the cure
-                await asyncio.to_thread(import_module, f"quorate.registry.state.stores.{module}")
+                await asyncio.to_thread(import_module, f"quorate.durable.stores.{module}")
 
     def open(self, address: str) -> StateStore:
         setup = self._settings.setup
@@ -69,7 +69,7 @@ class StateStores:
             return self._on_voters()
         if address == TABLES:
             return self._settings.tables()
-        from quorate.registry import state_store
+        from quorate.durable import state_store
 
         url = self._own_url(address) if address.endswith(NEEDS_PASSWORD) else _absolute(address)
         # It gets connections of its own, so that a target that hangs cannot hold up the log or the source.
@@ -106,6 +106,6 @@ def _may_have_password(address: str) -> bool:
 
 def _name_of(url: str) -> str:
     """It does not connect."""
-    from quorate.registry import state_store
+    from quorate.durable import state_store
 
     return f"{getattr(state_store(url), 'where', '')}{NEEDS_PASSWORD}"

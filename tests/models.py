@@ -4,8 +4,8 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 
 import quorate
+from quorate.durable.transactions.journal import running_journal
 from quorate.registry.records.keys import encode_name
-from quorate.registry.state.transactions.journal import running_journal
 
 
 @dataclass

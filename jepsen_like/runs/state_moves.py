@@ -7,11 +7,11 @@ from contextlib import suppress
 
 from quorate.consensus import StoreError
 from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.stores.layout import COORDINATION, TABLES, VOTERS, Layout
+from quorate.durable.stores.records import LAYOUT
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.registry import StateUnavailable
-from quorate.registry.state.stores.layout import COORDINATION, TABLES, VOTERS, Layout
-from quorate.registry.state.stores.records import LAYOUT
 
 CHANCE = 0.5  # of a run to have moves; the others keep the store that a cluster begins with
 PAUSES_S = (0.3, 1.0, 3.0, 3.0, 6.0)  # after the short ones, the last move is still under way

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
 from quorate.core import Disk
+from quorate.durable.stores.replica import SCHEMA
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
-from quorate.registry.state.stores.replica import SCHEMA
 
 from .clock import SimClock
 from .loop import Group, acting_for

@@ -14,8 +14,8 @@ from quorate.consensus.engines.sql.port import Identity
 from quorate.consensus.state.commands import TTL_LIMIT_S
 from quorate.core import LinkConfig, Links, Runtime
 from quorate.core.authentication.cookie import keys_of
+from quorate.durable.stores.layout import COORDINATION, TABLES, VOTERS
 from quorate.node import Node
-from quorate.registry.state.stores.layout import COORDINATION, TABLES, VOTERS
 
 from .clock import SimClock
 from .hosts import SimNode

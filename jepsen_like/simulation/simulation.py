@@ -11,12 +11,12 @@ from typing import Any, Literal, Self, TypeVar
 from quorate.configuration.config import require_grace
 from quorate.consensus import SNAPSHOT_AFTER_BYTES, Timing
 from quorate.core import Clock, ConfigError, LinkConfig, Runtime, sleep
+from quorate.durable.objects.convoy import ConvoyCell
+from quorate.durable.stores.layout import VOTERS
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import GRACE_S, Preset
 from quorate.registry.errors import NotASingleton
-from quorate.registry.objects.durable.convoy import ConvoyCell
-from quorate.registry.state.stores.layout import VOTERS
 
 from .children import SimChild
 from .clock import SimClock, WorldClock

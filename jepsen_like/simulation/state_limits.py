@@ -13,10 +13,10 @@ from quorate.consensus import VALUE_LIMIT_BYTES
 from quorate.consensus.state.commands import COMMAND_LIMIT_BYTES
 from quorate.core import ConfigError, DecodeError, Subject, TooLarge
 from quorate.core.values.passwords import without_password
+from quorate.durable.stores import buckets, journal
+from quorate.durable.stores.layout import COORDINATION, TABLES, VOTERS
+from quorate.durable.stores.port import Changes, Fence, StateWrite
 from quorate.registry.records.keys import decode_name, sized
-from quorate.registry.state.stores import buckets, journal
-from quorate.registry.state.stores.layout import COORDINATION, TABLES, VOTERS
-from quorate.registry.state.stores.port import Changes, Fence, StateWrite
 
 from .state_tables import Ask, SimStates
 from .tables import Tables

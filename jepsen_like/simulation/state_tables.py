@@ -8,9 +8,9 @@ from typing import Protocol, TypeVar
 from quorate.consensus.engines.sql.patience import repeat
 from quorate.consensus.engines.sql.state_tables import StateTables
 from quorate.core import Clock, Entropy
-from quorate.registry.state.stores.checked import LOWEST, CheckedStore, must_exist, why_left_out
-from quorate.registry.state.stores.port import Changes, Fence, StateWrite
-from quorate.registry.state.stores.tables import TABLES
+from quorate.durable.stores.checked import LOWEST, CheckedStore, must_exist, why_left_out
+from quorate.durable.stores.port import Changes, Fence, StateWrite
+from quorate.durable.stores.tables import TABLES
 
 from .tables import Tables
 

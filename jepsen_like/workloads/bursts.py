@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from itertools import count
 
 from quorate.core import CallRefused, QuorateError, sleep
+from quorate.durable import Durable, Table
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.losses import excusing, lost_ends
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, Table
 
 WORK_S, TIMES = 0.15, 3
 BURST_S, PAUSE_S = 7.0, 12.0  # the longest pause before a burst

@@ -13,10 +13,11 @@ from itertools import pairwise
 from typing import ClassVar
 
 from quorate.core import Ref, reentrant
+from quorate.durable import Durable, Table, commit, transaction
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, SingletonStatus, Table, commit, every, transaction
+from quorate.registry import SingletonStatus, every
 from quorate.registry.objects.runtime import runtime_of
 
 from .context import RunContext

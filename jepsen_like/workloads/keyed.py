@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from quorate.core import CallError, CallTimeout, Ref
+from quorate.durable import Durable, Table, commit
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, PartlyDone, SingletonStatus, Table, commit
+from quorate.registry import PartlyDone, SingletonStatus
 
 from .base import PlannedOp, on_all
 from .context import Outcome, RunContext

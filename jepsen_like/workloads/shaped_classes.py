@@ -13,9 +13,10 @@ from typing import Any, ClassVar
 
 from quorate.core import QuorateError, timeout
 from quorate.core.goals import reachable
+from quorate.durable import Durable, Table, commit, transaction
+from quorate.durable.transactions.journal import running_journal
 from quorate.jepsen_like.history import Completion
-from quorate.registry import Durable, Parked, Table, commit, transaction
-from quorate.registry.state.transactions.journal import running_journal
+from quorate.registry import Parked
 
 from .context import RunContext
 from .drawn_classes import Drawn, class_of

@@ -9,11 +9,12 @@ from contextlib import suppress
 from functools import partial
 from typing import ClassVar, TypeVar
 
+from quorate.durable import StateStore
+from quorate.durable.stores.port import Changes, Fence, StateWrite, stale
 from quorate.jepsen_like.losses import LOG_LOST
 from quorate.jepsen_like.simulation.clock import WorldClock
-from quorate.registry import StaleFence, StateStore
+from quorate.registry import StaleFence
 from quorate.registry.records.keys import encode_name
-from quorate.registry.state.stores.port import Changes, Fence, StateWrite, stale
 
 from .base import PlannedOp
 from .context import RunContext

@@ -15,13 +15,14 @@ from typing import Any, ClassVar
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Busy, CallError, NoProcess, NotCallable, Ref, reentrant, stream_position
+from quorate.durable import Durable, Table, transaction, yields_unsaved
 from quorate.jepsen_like.checkers import check_fences, check_liveness
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, Name, SingletonError, Table, idempotent, transaction, yields_unsaved
+from quorate.registry import Name, SingletonError, idempotent
 
 from .base import PlannedOp, Workload, no_surprises, on_all, planned, probe
 from .context import Outcome, RunContext

@@ -32,8 +32,8 @@ if TYPE_CHECKING:  # slow to import
     from quorate.consensus.engines.raft.backup import Contents
     from quorate.consensus.engines.sql.bulk import Pages
     from quorate.consensus.state.machine import StoreMachine
+    from quorate.durable.stores.replica import Page
     from quorate.registry.records.left_states import LeftStates
-    from quorate.registry.state.stores.replica import Page
 
     from .backup_file import Backup
 
@@ -91,11 +91,11 @@ def _writing(file: Path | None) -> Generator[Callable[[bytes], object]]:
 
 def warn_of_states_elsewhere(machine: "StoreMachine", what: str, advice: str) -> None:
     """Say so if the cluster keeps states in the database of its setting `states`."""
+    from quorate.durable.stores.coordination import CoordinationStates
+    from quorate.durable.stores.records import Stored
+    from quorate.durable.stores.transplant import name_of_tables
+    from quorate.durable.stores.voters import VoterStates
     from quorate.registry.records.keys import STORED  # slow to import
-    from quorate.registry.state.stores.coordination import CoordinationStates
-    from quorate.registry.state.stores.records import Stored
-    from quorate.registry.state.stores.transplant import name_of_tables
-    from quorate.registry.state.stores.voters import VoterStates
 
     used = {Stored.decode(item).store for item in machine.range(STORED)}
     if databases := used - {"", CoordinationStates.name, VoterStates.name, name_of_tables(machine)}:
@@ -121,7 +121,7 @@ def _file_to_replace(out: Path) -> Path:
 async def _back_up(database: LogDatabase, write: Callable[[bytes], object]) -> "StoreMachine":
     """Nothing is written to the database."""
     from quorate.consensus.engines.sql.copying import reading  # slow to import
-    from quorate.registry.state.stores.transplant import uses_tables
+    from quorate.durable.stores.transplant import uses_tables
 
     from .backup_file import write_backup
 
@@ -167,9 +167,9 @@ async def _back_up_node(node: str | None, access: Access, write: Callable[[bytes
 
 def floor_on_voters(machine: "StoreMachine") -> int:
     """The revision up to which changes of states are only in the replicas of `states="voters"`. 0 if there are none."""
-    from quorate.registry.state.stores import journal  # slow to import
-    from quorate.registry.state.stores.layout import VOTERS_NAME, Layout
-    from quorate.registry.state.stores.records import LAYOUT
+    from quorate.durable.stores import journal  # slow to import
+    from quorate.durable.stores.layout import VOTERS_NAME, Layout
+    from quorate.durable.stores.records import LAYOUT
 
     if Layout.decode(machine.get(LAYOUT)).has_left(VOTERS_NAME):
         return 0
@@ -301,8 +301,8 @@ async def reading_files(source: Path, is_directory: bool) -> "AsyncGenerator[Bac
 @asynccontextmanager
 async def unpacked(contents: "Contents", pages: "AsyncIterator[Page] | None") -> AsyncGenerator[Path | None]:
     """A temporary file with the replica of `states="voters"` from a backup, if that has one."""
-    from quorate.registry.state.stores import journal, replica
-    from quorate.registry.state.stores.replica_backup import write_file
+    from quorate.durable.stores import journal, replica
+    from quorate.durable.stores.replica_backup import write_file
 
     if pages is None:
         yield None
@@ -324,7 +324,7 @@ async def unpacked(contents: "Contents", pages: "AsyncIterator[Page] | None") ->
 async def with_states_inside(contents: "Contents", pages: "Pages | None") -> "Contents":
     """For a target without tables: the same cluster, with the states in its coordination store."""
     from quorate.consensus.engines.raft.backup import with_keys
-    from quorate.registry.state.stores.transplant import keys_with_states
+    from quorate.durable.stores.transplant import keys_with_states
 
     if pages is None:
         return contents
@@ -457,9 +457,9 @@ async def found_with_states(
     with an empty one. It also has to look for the replica's hints.
     """
     from quorate.consensus.engines.raft.backup import contents_of
+    from quorate.durable.stores import journal, replica
+    from quorate.durable.stores.hints import FRONT, RESTORED
     from quorate.registry.records.keys import HAS_HINTS, is_partition
-    from quorate.registry.state.stores import journal, replica
-    from quorate.registry.state.stores.hints import FRONT, RESTORED
 
     machine = contents.machine
     floor, revision = journal.floor_in(machine.get(journal.FLOOR)), machine.revision

@@ -24,8 +24,8 @@ from quorate.consensus.raft import Configuration, Snapshot, SnapshotMeta
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage.snapshots import decode_head
 from quorate.core import pack, unpack
-from quorate.registry.state.stores import replica
-from quorate.registry.state.stores.transplant import uses_tables
+from quorate.durable.stores import replica
+from quorate.durable.stores.transplant import uses_tables
 
 from .failures import CommandFailed
 

@@ -20,7 +20,7 @@ from .failures import CommandFailed
 from .options import ACCESS, Access
 
 if TYPE_CHECKING:
-    from quorate.registry.state.stores.replica import Page
+    from quorate.durable.stores.replica import Page
 
 NODE_VARIABLE = "QUORATE_NODE"
 DEFAULT_NODE = "127.0.0.1:9100"
@@ -122,7 +122,7 @@ async def backup_of_states(client: Client, node: str | None, floor: int) -> "Asy
 
     Raises `CommandFailed`, and the errors of `ask`.
     """
-    from quorate.registry.state.stores.replica import Page  # slow to import
+    from quorate.durable.stores.replica import Page  # slow to import
 
     number = 0
     while True:

@@ -13,8 +13,8 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from quorate.core import QuorateError, TooLarge
-from quorate.registry.singletons.entities.lines import LINE_CHARACTERS, TOO_LONG, key_of
-from quorate.registry.singletons.entities.tags import TOO_DEEP
+from quorate.durable.entities.lines import LINE_CHARACTERS, TOO_LONG, key_of
+from quorate.durable.entities.tags import TOO_DEEP
 
 from . import output
 from .failures import DONE, FAILED, UNREACHABLE

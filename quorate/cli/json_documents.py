@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple, TextIO
 
-from quorate.registry.singletons.entities.lines import TOO_LONG
-from quorate.registry.singletons.entities.tags import TOO_DEEP
+from quorate.durable.entities.lines import TOO_LONG
+from quorate.durable.entities.tags import TOO_DEEP
 
 HELD_CHARACTERS = 32 * 1024 * 1024  # of one document, with its indentation
 READ_CHARACTERS = 64 * 1024

@@ -22,8 +22,8 @@ from quorate.core import ConfigError, NodeName, QuorateError
 from quorate.core.host.real import RealClock, RealEntropy
 from quorate.core.host.real_disk import RealDisk
 from quorate.core.values.passwords import only_scheme, without_password
-from quorate.registry.state.stores import replica, transplant
-from quorate.registry.state.stores.tables import tables_of
+from quorate.durable.stores import replica, transplant
+from quorate.durable.stores.tables import tables_of
 
 from .backup import (
     KEEP,

@@ -27,9 +27,9 @@ def views(
 
     Run it with psql or in a migration, and again when a model has changed. The command itself connects to nothing.
     """
-    from quorate.registry import Durable
+    from quorate.durable import Durable
+    from quorate.durable.views.script import Source, creation, removal  # slow to import
     from quorate.registry.description import description_of
-    from quorate.registry.state.views.script import Source, creation, removal  # slow to import
 
     if drop == bool(classes):
         raise typer.BadParameter("give either classes, such as shop.orders:Order, or --drop")

@@ -31,7 +31,7 @@ from quorate.core.authentication.ident import Ident
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
 from quorate.registry.records import state_files
-lazy from quorate.registry.state.stores import replica
+lazy from quorate.durable.stores import replica
 
 log = logging.getLogger("quorate.consensus")
 

@@ -5,8 +5,9 @@ from dataclasses import dataclass, field
 
 from quorate.core import CallError, sleep
 from quorate.demo.workload import RETRY_S, Counter, Demo, for_each
+from quorate.durable import Durable
 from quorate.jepsen_like.workloads import RunContext
-from quorate.registry import Durable, Singleton, cron, every
+from quorate.registry import Singleton, cron, every
 
 CARTS = 60
 COURIERS = 4

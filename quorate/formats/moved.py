@@ -2,17 +2,17 @@
 
 FOLDERS = {
     "quorate.registry.custody": "quorate.registry.singletons.custody",
-    "quorate.registry.entities": "quorate.registry.singletons.entities",
+    "quorate.registry.entities": "quorate.durable.entities",
     "quorate.registry.partitions": "quorate.registry.singletons.partitions",
     "quorate.registry.shards": "quorate.registry.singletons.shards",
     "quorate.registry.stories": "quorate.operations.stories",
-    "quorate.registry.durable": "quorate.registry.objects.durable",
-    "quorate.registry.due": "quorate.registry.state.due",
-    "quorate.registry.models": "quorate.registry.state.models",
-    "quorate.registry.outbox": "quorate.registry.state.outbox",
-    "quorate.registry.states": "quorate.registry.state.stores",
-    "quorate.registry.transactions": "quorate.registry.state.transactions",
-    "quorate.registry.views": "quorate.registry.state.views",
+    "quorate.registry.durable": "quorate.durable.objects",
+    "quorate.registry.due": "quorate.durable.reminders",
+    "quorate.registry.models": "quorate.durable.models",
+    "quorate.registry.outbox": "quorate.durable.outbox",
+    "quorate.registry.states": "quorate.durable.stores",
+    "quorate.registry.transactions": "quorate.durable.transactions",
+    "quorate.registry.views": "quorate.durable.views",
 }
 """Today's name of each folder, by its released name."""
 

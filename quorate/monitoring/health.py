@@ -9,11 +9,11 @@ from quorate.consensus.engines.kinds import is_etcd, is_replica
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.node_session import NodeSession
 from quorate.registry import Singletons
-lazy from quorate.registry.state.stores.layout import Layout
-lazy from quorate.registry.state.stores.records import LAYOUT
+lazy from quorate.durable.stores.layout import Layout
+lazy from quorate.durable.stores.records import LAYOUT
 
 if TYPE_CHECKING:
-    from quorate.registry.state.stores.voters import VoterStates
+    from quorate.durable.stores.voters import VoterStates
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 from quorate.core import Clock, ConfigError, Timer
 
 if TYPE_CHECKING:
-    from quorate.registry.state.stores.replica_backup import FrozenReplica
-    from quorate.registry.state.stores.voters import VoterStates
+    from quorate.durable.stores.replica_backup import FrozenReplica
+    from quorate.durable.stores.voters import VoterStates
 
 PART_BYTES = 1 << 20  # of a backup, in one message
 KEPT_S = 60.0  # after the last request for a part

@@ -12,9 +12,9 @@ from quorate.core import ProcessNode, QuorateError, slices
 from quorate.registry import NotASingleton, Singletons
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.records.keys import decode_name, encode_prefix, partition_of
+lazy from quorate.durable.entities.catalog import AT_ONCE
+lazy from quorate.durable.entities.coverage import Coverage, partitions_by_class
 lazy from quorate.durable.hosting.node_storage import node_storage
-lazy from quorate.registry.singletons.entities.catalog import AT_ONCE
-lazy from quorate.registry.singletons.entities.coverage import Coverage, partitions_by_class
 
 PAGE_KEYS, PAGE_CHARACTERS = 10_000, 512 * 1024  # in one reply
 STATE_BYTES = 1024 * 1024
@@ -125,8 +125,8 @@ class EntityOperations:
         return {"keys": texts, "after": b"", "missing": _by_reason(missing)}
 
     async def _show(self, args: Any) -> object:
+        from quorate.durable.entities.contents import plain_state
         from quorate.registry.records.literals import key_in, text_of_key
-        from quorate.registry.singletons.entities.contents import plain_state
 
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
@@ -151,8 +151,8 @@ class EntityOperations:
         }
 
     async def _export(self, args: Any) -> object:
+        from quorate.durable.entities.lines import line_of
         from quorate.registry.records.literals import key_in
-        from quorate.registry.singletons.entities.lines import line_of
 
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
@@ -163,7 +163,7 @@ class EntityOperations:
 
     async def _import(self, args: Any) -> object:
         """The outcome of each line, and a remark. A line that is too long for a request arrives compressed."""
-        from quorate.registry.singletons.entities.lines import LINE_CHARACTERS
+        from quorate.durable.entities.lines import LINE_CHARACTERS
 
         kind, texts, options = args
         entities = self._singletons().lowlevel.entities_named(await self.identity(kind), IMPORT_S)

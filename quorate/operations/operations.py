@@ -25,7 +25,7 @@ from .story_operations import StoryOperations
 
 if TYPE_CHECKING:
     from quorate.consensus import RaftStore
-    from quorate.registry.state.stores.voters import VoterStates
+    from quorate.durable.stores.voters import VoterStates
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 

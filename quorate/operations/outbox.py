@@ -18,8 +18,8 @@ from quorate.registry.questions import ATTEMPT_S, why_no_answer
 from quorate.registry.records.addresses import Address, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
 lazy from quorate.durable.hosting.node_storage import node_storage
-lazy from quorate.registry.state.outbox.post import SHOWN_BYTES, Post
-lazy from quorate.registry.state.outbox.rows import Unsent
+lazy from quorate.durable.outbox.post import SHOWN_BYTES, Post
+lazy from quorate.durable.outbox.rows import Unsent
 
 from .pools import is_runner
 
@@ -120,7 +120,7 @@ class OutboxOperations:
 
     async def _unsent(self, args: Any) -> object:
         """All messages of one object, those that have failed first."""
-        from quorate.registry.state.outbox import control
+        from quorate.durable.outbox import control
 
         address = await self._address(*args)
         found = sorted(await self._call(address, control.unsent), key=lambda one: not one.attempts)
@@ -135,7 +135,7 @@ class OutboxOperations:
 
     async def _change(self, args: Any) -> object:
         """Retry or drop a message, or with None all that have failed. Returns their number."""
-        from quorate.registry.state.outbox import control
+        from quorate.durable.outbox import control
 
         action, kind, key, message = args
         change = {"retry": control.retry, "drop": control.drop}[action]
@@ -178,7 +178,7 @@ def failing_here(node: ProcessNode, post: Post, address: Address | None, values:
 
 
 def _shown(node: ProcessNode, arguments: bytes) -> Any:
-    from quorate.registry.singletons.entities.mask import Mask
+    from quorate.durable.entities.mask import Mask
 
     return Mask(node.exports).decode(arguments) if 0 < len(arguments) <= SHOWN_BYTES else None
 

@@ -6,8 +6,8 @@ import pytest
 
 import quorate
 from quorate.consensus import Delete, Put
+from quorate.durable.stores.records import SETTING
 from quorate.registry.records.keys import RELEASES
-from quorate.registry.state.stores.records import SETTING
 
 from .probes import DurableProbe, DurableProbeState, Probe
 from .stage import CLIENT, DEPLOYS, on_stage

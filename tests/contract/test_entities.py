@@ -147,9 +147,9 @@ def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
 @pytest.mark.slow
 @briefly_idle
 def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
-    monkeypatch.setattr("quorate.registry.singletons.entities.catalog.PAGE_KEYS", 2)
-    monkeypatch.setattr("quorate.registry.singletons.entities.catalog.AT_ONCE", 2)
-    monkeypatch.setattr("quorate.registry.state.stores.coordination.KEYS_AT_ONCE", 3)
+    monkeypatch.setattr("quorate.durable.entities.catalog.PAGE_KEYS", 2)
+    monkeypatch.setattr("quorate.durable.entities.catalog.AT_ONCE", 2)
+    monkeypatch.setattr("quorate.durable.stores.coordination.KEYS_AT_ONCE", 3)
 
     async def story(sim, node):
         keys = [key for key in range(15_000) if node.singletons.partition_of(Chat, key).number == 5]
@@ -202,7 +202,7 @@ def test_if_the_keys_of_such_a_store_are_not_known_the_error_names_the_method_to
     before, after = Listing(), Database()
     after.fences, after.parts = before.fences, before.parts
     if cause == "too many keys":
-        monkeypatch.setattr("quorate.registry.state.stores.key_index.LIMIT_BYTES", 100)
+        monkeypatch.setattr("quorate.durable.stores.key_index.LIMIT_BYTES", 100)
 
     async def main():
         async with cluster(Chat, states=after) as sim:

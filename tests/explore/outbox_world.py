@@ -15,8 +15,8 @@ Assumptions:
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from quorate.registry.state.outbox.receiver_machine import ReceiverMachine, Verdict
-from quorate.registry.state.outbox.sender_machine import LANE_BYTES, SenderMachine, Stage
+from quorate.durable.outbox.receiver_machine import ReceiverMachine, Verdict
+from quorate.durable.outbox.sender_machine import LANE_BYTES, SenderMachine, Stage
 
 from .world import State, Step, World
 

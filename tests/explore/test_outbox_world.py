@@ -26,4 +26,4 @@ def test_each_message_runs_once_and_in_order(world):
 @pytest.mark.parametrize("name", EDITS)
 def test_the_search_finds_a_bug(name):
     world, side, old, new, violation = EDITS[name]
-    assert_found(SMALL[world], edited(f"registry/state/outbox/{side}_machine.py", old, new), violation)
+    assert_found(SMALL[world], edited(f"quorate/durable/outbox/{side}_machine.py", old, new), violation)

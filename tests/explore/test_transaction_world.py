@@ -46,4 +46,4 @@ def test_a_message_is_saved_whole(world):
 @pytest.mark.parametrize("name", EDITS)
 def test_the_search_finds_a_bug(name):
     world, old, new, violation = EDITS[name]
-    assert_found(world, edited("registry/state/transactions/transaction_machine.py", old, new), violation)
+    assert_found(world, edited("quorate/durable/transactions/transaction_machine.py", old, new), violation)

@@ -14,8 +14,8 @@ Assumptions: writes end in order, and after a refusal the store takes no later o
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from quorate.registry.state.transactions.parts import EarlierParts, Parts
-from quorate.registry.state.transactions.transaction_machine import (
+from quorate.durable.transactions.parts import EarlierParts, Parts
+from quorate.durable.transactions.transaction_machine import (
     Effects,
     Kind,
     Phase,

@@ -14,7 +14,7 @@ KEY = "ledger/0"
 
 @pytest.mark.parametrize("entity", [False, True])
 def test_a_read_waits_for_an_interrupted_reminder_whose_successor_has_run(monkeypatch, entity):
-    monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (5.0, 5.0, 5.0, 5.0))
+    monkeypatch.setattr("quorate.durable.reminders.reminder.REPEAT_AFTER_S", (5.0, 5.0, 5.0, 5.0))
     midway, looked_back = asyncio.Event(), asyncio.Event()
 
     class Interrupted(DurableLedger, name="interrupted"):

@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import patch
 
 from quorate.core.scheduling.withheld import Withheld
-from quorate.registry.objects.durable.convoy import ConvoyCell
+from quorate.durable.objects.convoy import ConvoyCell
 
 
 def read_before_its_commit():

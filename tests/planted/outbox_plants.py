@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from quorate.core import CallError, reentrant
-from quorate.registry import Durable, transaction
-from quorate.registry.state.outbox.receiver import MarkedDelivery, Receiver
-from quorate.registry.state.outbox.sender import Sender
+from quorate.durable import Durable, transaction
+from quorate.durable.outbox.receiver import MarkedDelivery, Receiver
+from quorate.durable.outbox.sender import Sender
 
 
 def sent_before_the_commit():

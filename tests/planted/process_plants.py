@@ -18,13 +18,16 @@ from quorate.core.distribution.peer_state import PeerState
 from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
+from quorate.durable.objects.runtime import DurableRuntime
+from quorate.durable.reminders import state_reminders
+from quorate.durable.transactions import blocks
+from quorate.durable.transactions.journal import Journal
 from quorate.registry import Claim
 from quorate.registry.groups.copies import Copies
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.names.merge_runs import MergeRuns
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
-from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.pending import Pending
 from quorate.registry.records.parking import ParkedState, Parking
@@ -34,9 +37,6 @@ from quorate.registry.singletons.shards.lifecycle import DELETED
 from quorate.registry.singletons.shards.policy import ON_DEMAND
 from quorate.registry.singletons.shards.shard import Shard
 from quorate.registry.singletons.shards.site import Site
-from quorate.registry.state.due import state_reminders
-from quorate.registry.state.transactions import blocks
-from quorate.registry.state.transactions.journal import Journal
 
 Planted = AbstractContextManager[Any]
 LATER_S = 0.2

@@ -2,11 +2,11 @@
 
 from unittest.mock import patch
 
-from quorate.registry import Durable
+from quorate.durable import Durable
+from quorate.durable.reminders.times import Times
+from quorate.durable.stores.hints import DUE, Front
 from quorate.registry.records.hint import IMMEDIATELY, Hint
 from quorate.registry.singletons.partitions import partition_machine
-from quorate.registry.state.due.times import Times
-from quorate.registry.state.stores.hints import DUE, Front
 from tests.models import Nothing
 
 

@@ -10,7 +10,8 @@ from unittest.mock import patch
 from quorate.core import CallError, stream_position
 from quorate.core.servers.channel import Inlet
 from quorate.core.servers.generators import Producer
-from quorate.registry import Durable, Name, idempotent
+from quorate.durable import Durable
+from quorate.registry import Name, idempotent
 
 Planted = AbstractContextManager[Any]
 

@@ -37,11 +37,11 @@ from quorate.consensus.storage import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind
 from quorate.core import Dependents, Pid, Process
 from quorate.core.processes.calls import PendingCall
+from quorate.durable.objects.runtime import DurableRuntime
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim, Name
 from quorate.registry.names.strong import StrongNames
-from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.records.keys import OWNERS
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.singletons.shards.site import Site

@@ -12,9 +12,9 @@ from quorate import ConfigError, DoesNotStart, Durable, Node
 from quorate.cli import main as command
 from quorate.consensus import Delete
 from quorate.core import NameInUse
+from quorate.durable.stores.records import SETTING
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.members import decode_member, member_key
-from quorate.registry.state.stores.records import SETTING
 from tests.core.links.support import free_port, until
 from tests.models import Nothing
 from tests.quorate.test_node_database import COOKIE, PATIENT

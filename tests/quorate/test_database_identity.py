@@ -7,10 +7,10 @@ import pytest
 
 from quorate import DoesNotStart, Node
 from quorate.consensus.engines.sql.postgres import PostgresLog
+from quorate.durable.stores.postgres import PostgresStates
+from quorate.durable.stores.redis import RedisStates
+from quorate.durable.stores.tenancy import LASTING, TENANT, Fence
 from quorate.jepsen_like.simulation.database import WHERE
-from quorate.registry.state.stores.postgres import PostgresStates
-from quorate.registry.state.stores.redis import RedisStates
-from quorate.registry.state.stores.tenancy import LASTING, TENANT, Fence
 from tests import servers
 from tests.core.links.support import free_port
 from tests.quorate.test_admission import Account, database, play, post, refusal, start, stores

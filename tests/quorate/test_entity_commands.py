@@ -14,7 +14,7 @@ import quorate
 from quorate.cli import main as command
 from quorate.cli.failures import DONE, FAILED, UNREACHABLE, USAGE
 from quorate.consensus import Timing
-from quorate.registry.singletons.entities.coverage import partitions_by_class
+from quorate.durable.entities.coverage import partitions_by_class
 from tests.support import run
 
 from .node_in_thread import free_port

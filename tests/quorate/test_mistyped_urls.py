@@ -9,7 +9,7 @@ from quorate import ConfigError, Node
 from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url, read_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
-from quorate.registry.state.stores.redis_url import client_url, is_redis_url
+from quorate.durable.stores.redis_url import client_url, is_redis_url
 
 SCHEMES = "postgresql:// jdbc:postgresql:// redis:// unix:///run/ etcd:// etcds:// etcd:/ mysql:// postgresql:/ postgresql// postgresql:///"
 TYPOS = [

@@ -12,8 +12,8 @@ import quorate
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.store import new_identity
 from quorate.core import RealEntropy
-from quorate.registry.state.stores.port import Fence, StateWrite
-from quorate.registry.state.stores.tables import tables_of
+from quorate.durable.stores.port import Fence, StateWrite
+from quorate.durable.stores.tables import tables_of
 from tests import servers
 from tests.support import run
 

@@ -18,11 +18,11 @@ from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.copying import reading, write_keys
 from quorate.consensus.engines.sql.store import new_identity
 from quorate.core.host.real import RealClock, RealEntropy
+from quorate.durable.stores import buckets
+from quorate.durable.stores.layout import Layout, Location, Phase
+from quorate.durable.stores.records import Place
+from quorate.durable.stores.tables import TABLES
 from quorate.registry.records.keys import PARTS, STORED, sized
-from quorate.registry.state.stores import buckets
-from quorate.registry.state.stores.layout import Layout, Location, Phase
-from quorate.registry.state.stores.records import Place
-from quorate.registry.state.stores.tables import TABLES
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
 from tests.support import run

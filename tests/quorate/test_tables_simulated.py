@@ -6,12 +6,12 @@ import pytest
 
 from quorate import DoesNotStart, Name, Singleton
 from quorate.consensus import Delete
+from quorate.durable.stores.port import Fence
+from quorate.durable.stores.records import SETTING
+from quorate.durable.stores.tenancy import ID_BYTES, LASTING, TENANT
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.database import WHERE, DatabaseServer
 from quorate.jepsen_like.simulation.state_tables import SimStates
-from quorate.registry.state.stores.port import Fence
-from quorate.registry.state.stores.records import SETTING
-from quorate.registry.state.stores.tenancy import ID_BYTES, LASTING, TENANT
 
 from .test_admission import Account, post, start
 

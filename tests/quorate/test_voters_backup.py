@@ -12,7 +12,7 @@ from quorate.cli.backup_file import FRAME, MARK
 from quorate.cli.failures import DONE, FAILED, USAGE
 from quorate.core import RemoteError
 from quorate.core.authentication.cookie import COOKIE_VARIABLE
-from quorate.registry.state.stores import replica
+from quorate.durable.stores import replica
 from tests.core.links.support import free_port
 from tests.registry.states.support import states_of
 from tests.registry.states.test_voters import trimmed

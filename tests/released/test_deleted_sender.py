@@ -1,6 +1,6 @@
 """A deletion appends fields to the rows of an outbox. This code keeps their format."""
 
-from quorate.registry.state.outbox.rows import Row, after_deletion, decode_row, encode, row_part
+from quorate.durable.outbox.rows import Row, after_deletion, decode_row, encode, row_part
 
 ROW = Row(b"s", 1, b"p", b"e", "mail", b"", 0.0)
 STORED = bytes.fromhex("9d01c4017301c40170c40165a46d61696cc400cb000000000000000000c0c0c2c3")

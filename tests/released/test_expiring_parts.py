@@ -2,10 +2,10 @@
 
 import pytest
 
-from quorate.registry.objects.durable.kept_replies import expire_stored
+from quorate.durable.objects.kept_replies import expire_stored
+from quorate.durable.outbox.rows import Mark, decode_mark, encode
+from quorate.durable.stores.hints import EXPIRING
 from quorate.registry.routing.outbox_calls import BEGUN, BY_CALL
-from quorate.registry.state.outbox.rows import Mark, decode_mark, encode
-from quorate.registry.state.stores.hints import EXPIRING
 from tests.registry.states.support import Database
 from tests.registry.states.test_durable import simulate
 from tests.registry.states.test_way_back import double, order

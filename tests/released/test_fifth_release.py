@@ -10,10 +10,10 @@ import quorate
 from quorate import cli
 from quorate.cli.failures import DONE
 from quorate.consensus import Delete
+from quorate.durable.outbox.control import unsent
 from quorate.jepsen_like import simulate
 from quorate.registry.names.replacements import PRECEDENCE_S
 from quorate.registry.records.keys import NAMES
-from quorate.registry.state.outbox.control import unsent
 from tests.support import run
 
 from . import hotel

@@ -7,8 +7,8 @@ import pytest
 import quorate
 from quorate import cli
 from quorate.cli.failures import DONE
+from quorate.durable.outbox.control import retry, unsent
 from quorate.jepsen_like import simulate
-from quorate.registry.state.outbox.control import retry, unsent
 from tests.support import run
 
 from . import bank

@@ -47,7 +47,7 @@ REAL_RUNTIME = {
     "consensus/engines/sql/sqlite.py",
     "consensus/engines/sql/sqlite_connection.py",
     "consensus/engines/sql/sqlite_hold.py",
-    "registry/state/stores/redis_clients.py",  # Redis runs outside, too
+    "quorate/durable/stores/redis_clients.py",  # Redis runs outside, too
 }
 # The other side of the ports: they make the time, the networks and the disks that nodes get.
 SURROUNDINGS = ("jepsen_like/simulation/", "jepsen_like/real/")

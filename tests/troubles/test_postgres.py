@@ -19,7 +19,7 @@ from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_lines import Lines
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.core.admin.client import AdminClient
-from quorate.registry import state_store
+from quorate.durable import state_store
 from tests import servers
 from tests.consensus.engines.sql.test_postgres import FORMAT_1
 from tests.registry.states.test_databases import RELEASED
@@ -443,7 +443,7 @@ def test_states_that_are_given_as_an_object_count_towards_the_four_connections(p
 
 @pytest.mark.parametrize("user", ["log", "states", "both", "two logins"])
 def test_silent_connections_are_replaced_and_their_processes_ended(place, user, monkeypatch):
-    monkeypatch.setattr("quorate.registry.state.stores.shared.SHARED_S", 1.0)
+    monkeypatch.setattr("quorate.durable.stores.shared.SHARED_S", 1.0)
 
     async def main():
         relay = Relay(place)

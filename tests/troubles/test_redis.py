@@ -12,9 +12,9 @@ import pytest
 import redis
 
 from quorate import DoesNotStart
-from quorate.registry.state.stores import owned, redis_clients
-from quorate.registry.state.stores.address import state_store
-from quorate.registry.state.stores.port import Fence
+from quorate.durable.stores import owned, redis_clients
+from quorate.durable.stores.address import state_store
+from quorate.durable.stores.port import Fence
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

@@ -18,9 +18,9 @@ import pytest
 import quorate
 from quorate.consensus.engines.sql import sqlite_connection
 from quorate.consensus.engines.sql.sqlite_hold import FileHold
+from quorate.durable.stores import availability, voters
+from quorate.durable.stores.journal import RECORDS
 from quorate.registry.singletons.shards.site import HostConfig
-from quorate.registry.state.stores import availability, voters
-from quorate.registry.state.stores.journal import RECORDS
 from tests.core.links.support import free_port
 from tests.registry.support import configure_hosts
 from tests.support import run
@@ -304,7 +304,7 @@ def test_a_forked_child_has_none_of_the_files(user):
 AS_ANOTHER_USER = """
 import asyncio, os, sys
 import urllib.request  # pathlib imports it late, and the other user may be unable to read this Python
-from quorate.registry.state.stores.sqlite import SqliteStates
+from quorate.durable.stores.sqlite import SqliteStates
 async def main():
     states = SqliteStates(sys.argv[1])
     if os.getuid() == 0:

@@ -8,9 +8,16 @@ from quorate.consensus import StoreError, Watch
 from quorate.core import CallRejected, NoProcess, NotCallable, QuorateError
 from quorate.core.processes.refusals import NO_ENTITY
 from quorate.core.scheduling.pause import Pause
+from quorate.durable.objects.outbox_methods import suits_dormant
+from quorate.durable.objects.runtime import DurableRuntime
+from quorate.durable.outbox.mail import Mail
+from quorate.durable.outbox.post import Post, can_save
+from quorate.durable.outbox.receiver import Receiver
+from quorate.durable.reminders.moves import empty_former_state
+from quorate.durable.reminders.shared_reminders import Reminders
+from quorate.durable.stores.owned import Owned
+from quorate.durable.stores.records import SETTING
 from quorate.registry.errors import StateUnavailable
-from quorate.registry.objects.durable.outbox_methods import suits_dormant
-from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.records.keys import CHECKPOINTS, HAS_HINTS, IN_USE, RELEASES, STORED, WANTS, entity_key
 from quorate.registry.records.singleton_records import decode_checkpoint
 from quorate.registry.routing.messages import DELETE
@@ -21,13 +28,6 @@ from quorate.registry.singletons.shards.ledger import CREATOR, fence_in
 from quorate.registry.singletons.shards.lifecycle import Stage
 from quorate.registry.singletons.shards.message import Message
 from quorate.registry.singletons.shards.retirement import is_wanted_again, mark_retired
-from quorate.registry.state.due.moves import empty_former_state
-from quorate.registry.state.due.shared_reminders import Reminders
-from quorate.registry.state.outbox.mail import Mail
-from quorate.registry.state.outbox.post import Post, can_save
-from quorate.registry.state.outbox.receiver import Receiver
-from quorate.registry.state.stores.owned import Owned
-from quorate.registry.state.stores.records import SETTING
 
 
 class Stock(Protocol):

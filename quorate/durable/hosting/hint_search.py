@@ -13,6 +13,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from quorate.consensus import Event, Watch
 from quorate.core import Backlog, sleep, slices, timeout
+from quorate.durable.stores.hints import FRONT, RESTORED
+from quorate.durable.stores.homes import Home
+from quorate.durable.stores.owned import Stores
+from quorate.durable.stores.records import LOSS, SETTING
+from quorate.durable.stores.tenancy import Tenancy
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.records.keys import (
     HAS_HINTS,
@@ -24,11 +29,6 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.singletons.partitions.partition_machine import FOUND, PartitionMachine
 from quorate.registry.singletons.shards.shard import Shard
-from quorate.registry.state.stores.hints import FRONT, RESTORED
-from quorate.registry.state.stores.homes import Home
-from quorate.registry.state.stores.owned import Stores
-from quorate.registry.state.stores.records import LOSS, SETTING
-from quorate.registry.state.stores.tenancy import Tenancy
 
 from .shard_storage import stored_by
 

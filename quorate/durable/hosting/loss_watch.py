@@ -12,18 +12,18 @@ from functools import partial
 from math import inf
 
 from quorate.consensus import Event, Put, StoreError, Watch
-from quorate.registry.objects.durable.runtime import DurableRuntime
+from quorate.durable.objects.runtime import DurableRuntime
+from quorate.durable.outbox.post import Failing, Post, Stalled, can_save
+from quorate.durable.stores.checked import Adapted
+from quorate.durable.stores.homes import States
+from quorate.durable.stores.losses import NO_PART, Audit, history_of
+from quorate.durable.stores.owned import Stores
+from quorate.durable.stores.port import Fence
+from quorate.durable.stores.records import LOSS
+from quorate.durable.stores.tenancy import Tenancy
 from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.shard import Shard
 from quorate.registry.singletons.shards.site import Site
-from quorate.registry.state.outbox.post import Failing, Post, Stalled, can_save
-from quorate.registry.state.stores.checked import Adapted
-from quorate.registry.state.stores.homes import States
-from quorate.registry.state.stores.losses import NO_PART, Audit, history_of
-from quorate.registry.state.stores.owned import Stores
-from quorate.registry.state.stores.port import Fence
-from quorate.registry.state.stores.records import LOSS
-from quorate.registry.state.stores.tenancy import Tenancy
 
 from .shard_storage import storage_of, stored_by
 

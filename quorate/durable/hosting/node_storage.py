@@ -4,26 +4,26 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
 
+from quorate.durable.entities.catalog import Catalog
+from quorate.durable.entities.entities import Entities
+from quorate.durable.models.copies import detached
+from quorate.durable.outbox.entrance import Entrance
+from quorate.durable.outbox.post import Post
+from quorate.durable.outbox.stored import report_removal
+from quorate.durable.reminders.stock import ReminderStock
+from quorate.durable.reminders.waker import wakes_of_node
+from quorate.durable.stores.homes import Opener
+from quorate.durable.stores.mover import Mover
+from quorate.durable.stores.owned import Owned, Stores
+from quorate.durable.stores.port import StateStore
+from quorate.durable.stores.sweeper import Sweeper
 from quorate.registry import Singletons
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.records.keys import STORED
 from quorate.registry.records.statuses import Hidden
 from quorate.registry.records.troubles import Trouble
-from quorate.registry.singletons.entities.catalog import Catalog
-from quorate.registry.singletons.entities.entities import Entities
 from quorate.registry.singletons.parts import Parts
 from quorate.registry.singletons.shards.shard import Shard
-from quorate.registry.state.due.stock import ReminderStock
-from quorate.registry.state.due.waker import wakes_of_node
-from quorate.registry.state.models.copies import detached
-from quorate.registry.state.outbox.entrance import Entrance
-from quorate.registry.state.outbox.post import Post
-from quorate.registry.state.outbox.stored import report_removal
-from quorate.registry.state.stores.homes import Opener
-from quorate.registry.state.stores.mover import Mover
-from quorate.registry.state.stores.owned import Owned, Stores
-from quorate.registry.state.stores.port import StateStore
-from quorate.registry.state.stores.sweeper import Sweeper
 
 from .hint_search import HintSearch
 from .loss_watch import LossWatch

@@ -2,12 +2,12 @@
 
 from itertools import islice
 
+from quorate.durable.outbox.post import Post
+from quorate.durable.outbox.rows import Row
 from quorate.registry.records.addresses import Address, describe, is_entity
 from quorate.registry.records.troubles import OUTBOX, REFUSED, REPEATED, Trouble
 from quorate.registry.routing.outbox_calls import STILL_RUNNING
 from quorate.registry.singletons.shards.site import Site
-from quorate.registry.state.outbox.post import Post
-from quorate.registry.state.outbox.rows import Row
 
 SENDERS_LIMIT = 100  # that are looked at. Those that have failed for longest come first
 STUCK_S = 30.0  # after which a message is a trouble, even if it has failed only once

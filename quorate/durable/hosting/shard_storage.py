@@ -10,8 +10,21 @@ from typing import Any, Protocol, cast
 
 from quorate.consensus import Op
 from quorate.core import QuorateError, Request
-from quorate.registry.objects.durable.asked_reminders import checked_reminder
-from quorate.registry.objects.durable.kept_replies import DAY_S, expire_stored
+from quorate.durable.objects.asked_reminders import checked_reminder
+from quorate.durable.objects.kept_replies import DAY_S, expire_stored
+from quorate.durable.outbox.delivery import UnmarkedDelivery
+from quorate.durable.outbox.post import Post
+from quorate.durable.outbox.rows import after_deletion
+from quorate.durable.outbox.stored import confirms, report_removal
+from quorate.durable.reminders.delivery import Deliveries, Due
+from quorate.durable.reminders.reminder import Reminder
+from quorate.durable.reminders.shared_reminders import Reminders
+from quorate.durable.reminders.stock import ReminderStock
+from quorate.durable.reminders.waker import Wake, Waker
+from quorate.durable.stores.hints import EXPIRING
+from quorate.durable.stores.owned import Owned, Stores
+from quorate.durable.stores.records import Stored
+from quorate.durable.transactions.plain_call import plain_call
 from quorate.registry.objects.runtime import AskedReminder, Runtime
 from quorate.registry.records.keys import STORED
 from quorate.registry.routing.messages import WAKE
@@ -20,21 +33,8 @@ from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.lease import GuardedRecord
 from quorate.registry.singletons.shards.lifecycle import Stage
 from quorate.registry.singletons.shards.shard import Shard
-from quorate.registry.state.due.delivery import Deliveries, Due
-from quorate.registry.state.due.reminder import Reminder
-from quorate.registry.state.due.shared_reminders import Reminders
-from quorate.registry.state.due.stock import ReminderStock
-from quorate.registry.state.due.waker import Wake, Waker
-from quorate.registry.state.outbox.delivery import UnmarkedDelivery
-from quorate.registry.state.outbox.post import Post
-from quorate.registry.state.outbox.rows import after_deletion
-from quorate.registry.state.outbox.stored import confirms, report_removal
-from quorate.registry.state.stores.hints import EXPIRING
-from quorate.registry.state.stores.owned import Owned, Stores
-from quorate.registry.state.stores.records import Stored
-from quorate.registry.state.transactions.plain_call import plain_call
 from quorate.registry.timetable import Timetable
-lazy from quorate.registry.singletons.entities.imports import carry_out
+lazy from quorate.durable.entities.imports import carry_out
 
 from .activation import StoredActivation
 from .sleepers import Sleepers

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from math import inf
 
 from quorate.core import Backlog, Clock
+from quorate.durable.outbox.post import Post, Stalled
+from quorate.durable.reminders.waker import REVIEW_S, Wake
 from quorate.registry.records.hint import Hint
 from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.message import Message
-from quorate.registry.state.due.waker import REVIEW_S, Wake
-from quorate.registry.state.outbox.post import Post, Stalled
 from quorate.registry.timetable import WAIT_S
 
 from .activation import StoredActivation

@@ -15,7 +15,7 @@ from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
 from quorate.core.servers.inline_cell import InlineServerCell
 from quorate.core.servers.reentrancy import ReentrantCall
-from quorate.registry.objects.durable.entry import DurableCell
+from quorate.durable.objects.entry import DurableCell
 from quorate.registry.objects.runtime import runtime_of
 
 from .narrator import TURN, Narrator

@@ -13,15 +13,15 @@ from typing import Any
 from quorate.core import Clock, Request
 from quorate.core.scheduling.tracing import CALL
 from quorate.core.values.message_types import MessageTypes
+from quorate.durable.entities.mask import Mask
+from quorate.durable.models.mentions import secret_names
+from quorate.durable.transactions.parts import Changes, Parts
 from quorate.registry.description import description_of
 from quorate.registry.records.addresses import Address, describe
 from quorate.registry.routing.direct import DirectCaller
 from quorate.registry.routing.messages import WAKE
 from quorate.registry.routing.outbox_calls import CONFIRM, TICKET
-from quorate.registry.singletons.entities.mask import Mask
 from quorate.registry.singletons.shards.message import LIBRARY, Message
-from quorate.registry.state.models.mentions import secret_names
-from quorate.registry.state.transactions.parts import Changes, Parts
 
 from . import story as kinds
 from .story import FAILURES, OF_LIFE, Line, Story

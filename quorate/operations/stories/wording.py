@@ -14,15 +14,15 @@ from quorate.core.servers.late_calls import UNTIL
 from quorate.core.servers.optional_state import Continue, IdleTimeout
 from quorate.core.servers.replies import LATER
 from quorate.core.values.text import replace_surrogates
+from quorate.durable.entities.mask import STARS, Mask
+from quorate.durable.outbox.rows import key_of
+from quorate.durable.transactions.parts import Parts
 from quorate.registry.records.addresses import describe
 from quorate.registry.records.literals import text_of_key
 from quorate.registry.records.troubles import failure_in
 from quorate.registry.routing import once
 from quorate.registry.routing import outbox_calls as protocol
 from quorate.registry.routing.messages import DELETE, IMPORT, MESSAGE, RECONCILE, REMINDER
-from quorate.registry.singletons.entities.mask import STARS, Mask
-from quorate.registry.state.outbox.rows import key_of
-from quorate.registry.state.transactions.parts import Parts
 
 VALUE_CHARS = 200
 VALUES = 12  # arguments of a call, or parts of a state

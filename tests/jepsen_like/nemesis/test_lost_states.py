@@ -3,11 +3,11 @@
 import pytest
 
 from quorate.consensus.engines.sql.port import Identity
+from quorate.durable.stores.port import Fence, StateWrite
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.losses import lost_ends
 from quorate.jepsen_like.nemesis import Fault, Nemesis
 from quorate.jepsen_like.simulation import Simulation, simulate
-from quorate.registry.state.stores.port import Fence, StateWrite
 
 KEPT = {b"a": b"1", b"b": b"2"}
 FIRST, NEXT = Fence(0, 1, 1), Fence(0, 1, 2)

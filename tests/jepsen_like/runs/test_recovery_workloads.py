@@ -8,6 +8,7 @@ import pytest
 from quorate import factory
 from quorate.consensus import Timing
 from quorate.core.goals import watching
+from quorate.durable.stores.port import Changes, Fence
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.record import RunRecord
@@ -25,7 +26,6 @@ from quorate.jepsen_like.workloads.episodes import (
 )
 from quorate.jepsen_like.workloads.operated import DRAFTS, SLOW, check_chores, check_drafts
 from quorate.jepsen_like.workloads.stores import Database
-from quorate.registry.state.stores.port import Changes, Fence
 
 
 def require_valid(record: RunRecord) -> None:

@@ -9,11 +9,11 @@ from typing_extensions import TypedDict
 
 import quorate
 from quorate.core.values.message_types import NoMessages
+from quorate.durable.entities.mask import Mask
+from quorate.durable.models.declared import Types
+from quorate.durable.models.mentions import secret_names
 from quorate.jepsen_like import Simulation, simulate
 from quorate.operations.stories.wording import of_state
-from quorate.registry.singletons.entities.mask import Mask
-from quorate.registry.state.models.declared import Types
-from quorate.registry.state.models.mentions import secret_names
 from tests.registry.models.support import Stored
 
 from .support import VIEWER, Operator, operating

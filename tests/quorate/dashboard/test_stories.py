@@ -16,11 +16,11 @@ from quorate.cli.failures import FAILED, UNREACHABLE
 from quorate.core import pack
 from quorate.core.values.message_types import NoMessages
 from quorate.dashboard.names import Names
+from quorate.durable.entities.mask import Mask
 from quorate.operations.stories.follower import Follower
 from quorate.operations.stories.stories import LINES_PER_S, WATCH_S, WATCHED_LIMIT
 from quorate.operations.stories.story import Line
 from quorate.operations.stories.wording import of_changes, of_message
-from quorate.registry.singletons.entities.mask import Mask
 from tests.quorate.node_in_thread import free_port
 from tests.quorate.test_entity_commands import HOSTILE, running, url  # noqa: F401 -- a fixture
 from tests.support import run

@@ -8,9 +8,9 @@ import pytest
 
 from quorate import Singleton
 from quorate.core import Backlog
+from quorate.durable.reminders import stock
+from quorate.durable.stores.owned import Owned
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.due import stock
-from quorate.registry.state.stores.owned import Owned
 from quorate.registry.timetable import GROWTH, HELD_S, LATE_S, LEAST, MOST, Budget, Timetable
 
 from .support import deploy, seen

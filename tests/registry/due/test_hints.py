@@ -9,12 +9,12 @@ from random import Random
 
 import pytest
 
+from quorate.durable.reminders import pages, waker
+from quorate.durable.stores.hints import DUE, FRONT
+from quorate.durable.stores.port import Fence
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.hint import HINT_BYTES
 from quorate.registry.records.keys import annex_of, encode_name, entities_partition
-from quorate.registry.state.due import pages, waker
-from quorate.registry.state.stores.hints import DUE, FRONT
-from quorate.registry.state.stores.port import Fence
 from tests.registry.states.support import Database
 
 from .support import Bell, deploy, seen

@@ -6,14 +6,14 @@ from functools import partial
 import pytest
 
 from quorate import Durable, Ref, commit
+from quorate.durable.reminders import moves
+from quorate.durable.reminders.rows import PREFIX
+from quorate.durable.reminders.shared_reminders import Reminders
+from quorate.durable.stores import reminder_place
+from quorate.durable.stores.hints import DUE
+from quorate.durable.stores.records import SETTING
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS, encode_name
-from quorate.registry.state.due import moves
-from quorate.registry.state.due.rows import PREFIX
-from quorate.registry.state.due.shared_reminders import Reminders
-from quorate.registry.state.stores import reminder_place
-from quorate.registry.state.stores.hints import DUE
-from quorate.registry.state.stores.records import SETTING
 from tests.models import Nothing
 from tests.registry.states import test_reminder_failures as failures
 from tests.registry.states import test_reminders as basics
@@ -116,7 +116,7 @@ def test_rows_keep_the_rules_of_the_coordination_store(test, entity, monkeypatch
             module, kind.__name__, type("Stored", (kind, WithoutFields), lists, name="stored")
         )
         monkeypatch.setattr(module, "cluster", partial(cluster, states=database))
-    monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
+    monkeypatch.setattr("quorate.durable.reminders.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
     test(*(entity, caplog)[: test.__code__.co_argcount])
     assert any(part.startswith(PREFIX) for changes in database.written for part in changes)
 

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 import pytest
 
 from quorate import Retry, transaction
+from quorate.durable.reminders.reminder import ATTEMPTS
+from quorate.durable.reminders.rows import decode_row, part_of
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.due.reminder import ATTEMPTS
-from quorate.registry.state.due.rows import decode_row, part_of
 from tests.registry.states.support import Database, both, cluster, find, kill_owner, owner
 
 from .support import Bell, PartitionedBell, PlainBell, deploy, seen
@@ -105,7 +105,7 @@ def test_a_reminder_that_ends_its_object_is_given_up(entity, monkeypatch, caplog
             await sim.run_for(30)
             assert len(seen.rang) == ATTEMPTS and await ref.call(Bell.look) == ([], [])
 
-    monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
+    monkeypatch.setattr("quorate.durable.reminders.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
     simulate(main)
     assert caplog.text.count("so it is given up") == 1
 

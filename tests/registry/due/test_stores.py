@@ -7,7 +7,7 @@ from contextlib import ExitStack, asynccontextmanager
 import pytest
 
 from quorate import Node
-from quorate.registry.state.due import pages, waker
+from quorate.durable.reminders import pages, waker
 from tests import servers
 from tests.core.links.support import free_port
 from tests.registry.states.test_databases import COOKIE, start

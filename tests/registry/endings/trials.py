@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 import quorate
+from quorate.durable.outbox import control
 from quorate.jepsen_like import Simulation
 from quorate.registry import StaleFence
-from quorate.registry.state.outbox import control
 
 from .cases import (
     CALL,

@@ -20,9 +20,9 @@ import quorate
 from quorate.cli.json_text import json_text
 from quorate.core import Codec
 from quorate.core.values.codec import ELEMENTS_LIMIT
+from quorate.durable.entities import lines
+from quorate.durable.entities.mask import STARS
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.singletons.entities import lines
-from quorate.registry.singletons.entities.mask import STARS
 
 
 class Size(Enum):

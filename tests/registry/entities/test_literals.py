@@ -10,10 +10,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorate.core import Codec
+from quorate.durable.entities.catalog import Look
+from quorate.durable.entities.contents import plain_state
 from quorate.registry.records.keys import encode_name
 from quorate.registry.records.literals import key_in, text_of_key
-from quorate.registry.singletons.entities.catalog import Look
-from quorate.registry.singletons.entities.contents import plain_state
 from tests.support import run
 
 LEAVES = st.text() | st.text("'\"(b)[1.-, \\") | st.integers() | st.floats(allow_nan=False) | st.binary()

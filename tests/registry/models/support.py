@@ -5,10 +5,10 @@ from copy import deepcopy
 from dataclasses import field, make_dataclass
 
 from quorate.core import Codec, Exports
-from quorate.registry.state.models.owners import Owner
-from quorate.registry.state.models.schema import Schema
-from quorate.registry.state.models.state import ModelState
-from quorate.registry.state.transactions.parts import Parts
+from quorate.durable.models.owners import Owner
+from quorate.durable.models.schema import Schema
+from quorate.durable.models.state import ModelState
+from quorate.durable.transactions.parts import Parts
 
 
 def holding(hint, default=None):

@@ -14,10 +14,10 @@ from typing_extensions import TypedDict
 
 from quorate.core import Codec, Exports
 from quorate.core.values.canonical import fingerprint
-from quorate.registry.singletons.entities.contents import plain_value
-from quorate.registry.state.models.rows import encode_key
-from quorate.registry.state.models.table import Table
-from quorate.registry.state.models.upgrades import plain_state, upgraded_parts
+from quorate.durable.entities.contents import plain_value
+from quorate.durable.models.rows import encode_key
+from quorate.durable.models.table import Table
+from quorate.durable.models.upgrades import plain_state, upgraded_parts
 
 from .support import Stored, holding
 

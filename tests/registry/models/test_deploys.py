@@ -10,8 +10,8 @@ from pydantic import AfterValidator, AliasChoices, BaseModel, Field, create_mode
 from typing_extensions import TypedDict
 
 from quorate.core import Codec, DecodeError, EncodeError
-from quorate.registry.state.models.table import Table
-from quorate.registry.state.models.upgrades import plain_state, upgraded_parts
+from quorate.durable.models.table import Table
+from quorate.durable.models.upgrades import plain_state, upgraded_parts
 
 from .support import Stored, holding
 

@@ -12,8 +12,8 @@ import pytest
 from pydantic import AliasChoices, BaseModel, Field, SecretStr
 
 from quorate.core import Codec, DecodeError
-from quorate.registry.state.models.table import Table
-from quorate.registry.state.models.upgrades import plain_state
+from quorate.durable.models.table import Table
+from quorate.durable.models.upgrades import plain_state
 
 from .support import Stored
 

@@ -6,7 +6,7 @@ from decimal import Decimal
 import pytest
 
 from quorate.core import EncodeError
-from quorate.registry.state.models.copies import detached
+from quorate.durable.models.copies import detached
 
 from .support import Stored, holding
 from .test_values import Size

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, SecretStr, create_model
 
-from quorate.registry.state.models.table import Table
+from quorate.durable.models.table import Table
 
 from .support import Stored, holding, sent
 

@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate import EncodeError, Table
-from quorate.registry.state.models.borders import UNSEEN
-from quorate.registry.state.models.undo import drop_marks
+from quorate.durable.models.borders import UNSEEN
+from quorate.durable.models.undo import drop_marks
 
 from .support import Stored
 

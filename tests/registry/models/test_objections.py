@@ -9,7 +9,7 @@ import pytest
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, field_validator, model_validator
 
 from quorate.core import DecodeError, EncodeError
-from quorate.registry.state.models.table import Table
+from quorate.durable.models.table import Table
 
 from .support import Stored, holding
 

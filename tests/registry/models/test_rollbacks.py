@@ -7,8 +7,8 @@ import pytest
 from pydantic import AliasChoices, BaseModel, Field, create_model
 
 from quorate.core import Codec, DecodeError, EncodeError
-from quorate.registry.state.models.table import Table
-from quorate.registry.state.models.upgrades import plain_state, upgraded_parts
+from quorate.durable.models.table import Table
+from quorate.durable.models.upgrades import plain_state, upgraded_parts
 
 from .support import Stored, holding
 

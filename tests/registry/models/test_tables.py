@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Secret
 
 from quorate.core import DecodeError, EncodeError
-from quorate.registry.state.models import stored_table
-from quorate.registry.state.models.copies import detached
-from quorate.registry.state.models.table import Table
+from quorate.durable.models import stored_table
+from quorate.durable.models.copies import detached
+from quorate.durable.models.table import Table
 
 from .support import Stored, holding
 

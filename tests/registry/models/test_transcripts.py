@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BaseModel, Field
 from typing_extensions import TypedDict
 
 from quorate.core import EncodeError
-from quorate.registry.state.models.table import Table
+from quorate.durable.models.table import Table
 
 from .support import Stored, holding, sent
 

@@ -20,9 +20,9 @@ import quorate
 from quorate.core import Code, Codec, DecodeError, EncodeError, Exports, RemoteError, TooLarge
 from quorate.core.values.canonical import fingerprint
 from quorate.core.values.message_types import CONVERSIONS
+from quorate.durable.entities.mask import Mask
+from quorate.durable.models.layout import Layout
 from quorate.jepsen_like import simulate
-from quorate.registry.singletons.entities.mask import Mask
-from quorate.registry.state.models.layout import Layout
 
 from .support import Stored, codec_for, holding, sent
 from .test_messages import call, cluster, start

@@ -32,9 +32,9 @@ from pydantic import (
 )
 
 from quorate.core import EncodeError, Pid
-from quorate.registry.state.models.copies import detached
-from quorate.registry.state.models.schema import Schema
-from quorate.registry.state.models.table import Table
+from quorate.durable.models.copies import detached
+from quorate.durable.models.schema import Schema
+from quorate.durable.models.table import Table
 
 from .support import Stored, holding
 

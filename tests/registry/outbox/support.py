@@ -6,8 +6,8 @@ import inspect
 from dataclasses import dataclass, field
 
 import quorate
+from quorate.durable.outbox import control
 from quorate.jepsen_like import simulate
-from quorate.registry.state.outbox import control
 from tests.contract.stage import CLIENT, staged, subject_of
 
 

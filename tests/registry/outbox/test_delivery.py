@@ -3,10 +3,10 @@
 import pytest
 
 import quorate
-from quorate.registry.state.outbox import attempts, receiver, sender
-from quorate.registry.state.outbox.rows import MARKS
-from quorate.registry.state.stores.hints import DUE
-from quorate.registry.state.stores.owned import Owned
+from quorate.durable.outbox import attempts, receiver, sender
+from quorate.durable.outbox.rows import MARKS
+from quorate.durable.stores.hints import DUE
+from quorate.durable.stores.owned import Owned
 from tests.contract.stage import CLIENT, FIRST, KINDS
 
 from .support import Methods, Plain, Typed, refund, with_pair
@@ -142,7 +142,7 @@ async def test_a_class_without_state_gets_each_message_at_least_once(pair):
 @with_pair(receiver=Plain)
 async def test_a_node_keeps_some_answers_of_a_class_without_state(pair, kind, limit, runs, monkeypatch):
     monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 1)
-    monkeypatch.setattr("quorate.registry.state.outbox.delivery.ANSWERS_LIMIT", limit)
+    monkeypatch.setattr("quorate.durable.outbox.delivery.ANSWERS_LIMIT", limit)
     for seconds in (3, 0):
         await pair.call(pair.a, "send_by", pair.to, "receive_slowly", seconds)
     await pair.sim.run_for(10)

@@ -8,8 +8,8 @@ import pytest
 
 import quorate
 from quorate.core import pack
+from quorate.durable.outbox import rows
 from quorate.registry.routing.outbox_calls import DONE
-from quorate.registry.state.outbox import rows
 from tests.contract.stage import CLIENT, FIRST, KINDS, SECOND
 from tests.contract.test_renames import deploy, rename
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 import pytest
 
 import quorate
+from quorate.durable.outbox import attempts
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import TROUBLES
 from quorate.registry.records.troubles import decode_troubles
-from quorate.registry.state.outbox import attempts
 
 ways = pytest.mark.parametrize("way", ["send", "remind"])
 methods = pytest.mark.parametrize("method", ["in_turn", "beside"])

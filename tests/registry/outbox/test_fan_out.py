@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from quorate import Durable
+from quorate.durable.outbox.sender import PLACES
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.outbox.sender import PLACES
 from tests.models import Nothing
 
 

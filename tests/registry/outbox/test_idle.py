@@ -6,10 +6,10 @@ from itertools import count, islice
 import pytest
 
 from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.outbox import receiver
+from quorate.durable.outbox.rows import MARKS
 from quorate.operations.outbox import failing_here
 from quorate.registry.records.keys import encode_name
-from quorate.registry.state.outbox import receiver
-from quorate.registry.state.outbox.rows import MARKS
 from tests.contract.stage import CLIENT, FIRST
 
 from .support import Methods, Plain, with_pair

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 import pytest
 
 import quorate
+from quorate.durable.outbox import control
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.outbox import control
 
 
 @dataclass

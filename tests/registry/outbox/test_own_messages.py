@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 import quorate
+from quorate.durable.outbox import attempts, control, delivery
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.outbox import attempts, control, delivery
 
 
 @dataclass

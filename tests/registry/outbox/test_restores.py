@@ -8,10 +8,10 @@ from random import Random
 import pytest
 
 import quorate
+from quorate.durable.outbox import control, receiver
+from quorate.durable.stores.checked import LOWEST, Adapted
+from quorate.durable.stores.port import stale
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.outbox import control, receiver
-from quorate.registry.state.stores.checked import LOWEST, Adapted
-from quorate.registry.state.stores.port import stale
 from tests.registry.states.support import Database
 
 pytestmark = pytest.mark.long

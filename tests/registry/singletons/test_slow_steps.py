@@ -6,8 +6,8 @@ from dataclasses import dataclass
 import pytest
 
 from quorate import Durable, Name, Singleton
+from quorate.durable.stores.losses import AUDITED
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.stores.losses import AUDITED
 from tests.registry.states.support import Database
 from tests.support import run
 

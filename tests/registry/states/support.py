@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from quorate import Fence, Name, Node, Ref
+from quorate.durable.stores.port import Changes, stale
+from quorate.durable.stores.voters import VoterStates
 from quorate.jepsen_like import Simulation
-from quorate.registry.state.stores.port import Changes, stale
-from quorate.registry.state.stores.voters import VoterStates
 
 both = pytest.mark.parametrize("entity", [False, True], ids=["singleton", "entity"])
 

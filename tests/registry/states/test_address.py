@@ -15,10 +15,10 @@ from quorate import ConfigError, Fence, Node
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.sqlite_connection import SqliteConnection
 from quorate.consensus.engines.sql.sqlite_url import sqlite_url
-from quorate.registry import state_store
-from quorate.registry.state.stores.redis import RedisStates
-from quorate.registry.state.stores.redis_url import client_url
-from quorate.registry.state.stores.sqlite import SqliteStates
+from quorate.durable import state_store
+from quorate.durable.stores.redis import RedisStates
+from quorate.durable.stores.redis_url import client_url
+from quorate.durable.stores.sqlite import SqliteStates
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

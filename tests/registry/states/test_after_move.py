@@ -4,8 +4,8 @@ import pytest
 
 from quorate import ConfigError, DoesNotStart, Node, StateUnavailable
 from quorate.consensus import Delete, Put
+from quorate.durable.stores.records import LAYOUT, SETTING
 from quorate.registry.records.keys import PARTS, STORED
-from quorate.registry.state.stores.records import LAYOUT, SETTING
 from tests.quorate.test_tables_simulated import clone
 
 from . import test_move

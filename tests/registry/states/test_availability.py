@@ -9,8 +9,8 @@ import pytest
 from quorate import CallTimeout, Fence, Node
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite_connection import SqliteProblem
+from quorate.durable.stores.tenancy import TENANT
 from quorate.jepsen_like import simulate
-from quorate.registry.state.stores.tenancy import TENANT
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

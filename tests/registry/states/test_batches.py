@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, Table
+from quorate.durable.stores.checked import Adapted, checked, save_all_of
+from quorate.durable.stores.postgres import PostgresStates
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
-from quorate.registry.state.stores.checked import Adapted, checked, save_all_of
-from quorate.registry.state.stores.postgres import PostgresStates
 
 from .support import Database, cluster, kill_owner
 

@@ -11,9 +11,9 @@ import pytest
 
 from quorate import DecodeError, Durable, Fence, Name, Node, Singleton, StateWrite, Table
 from quorate.consensus import KeyValue, Put
+from quorate.durable.stores import buckets
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS
-from quorate.registry.state.stores import buckets
 from tests.support import run
 
 from .support import cluster, kill_owner
@@ -93,7 +93,7 @@ def test_reminders_get_no_rows() -> None:
 def test_any_changes_leave_what_a_dict_would_have(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With few and small buckets, so that they fill with rows, are folded, and become empty."""
     monkeypatch.setattr(buckets, "BUCKETS", 6)
-    monkeypatch.setattr("quorate.registry.state.stores.coordination.LARGE_BYTES", 100)
+    monkeypatch.setattr("quorate.durable.stores.coordination.LARGE_BYTES", 100)
 
     async def main() -> None:
         async with opened(None) as found:

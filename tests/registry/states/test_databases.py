@@ -18,9 +18,9 @@ from redis.exceptions import ReadOnlyError
 
 from quorate import CallError, DoesNotStart, Fence, Node, StaleFence
 from quorate.cli import main as command
-from quorate.registry import state_store
+from quorate.durable import state_store
+from quorate.durable.stores.port import StateWrite
 from quorate.registry.errors import StateUnavailable
-from quorate.registry.state.stores.port import StateWrite
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
 from tests.core.links.support import free_port

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 import pytest
 
 import quorate
+from quorate.durable.stores.hints import EXPIRY, FRONT
 from quorate.registry.routing.once import DIGEST_BYTES, FORGOTTEN, ONCE, Variant
-from quorate.registry.state.stores.hints import EXPIRY, FRONT
 from tests.models import Nothing
 from tests.support import run
 

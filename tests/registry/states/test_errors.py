@@ -3,7 +3,7 @@
 import pytest
 import redis
 
-from quorate.registry.state.stores.address import state_store
+from quorate.durable.stores.address import state_store
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

@@ -6,11 +6,11 @@ from unittest.mock import patch
 import pytest
 
 from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.stores import buckets
+from quorate.durable.stores.port import Fence
 from quorate.hashing import hash64
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.errors import StaleFence
-from quorate.registry.state.stores import buckets
-from quorate.registry.state.stores.port import Fence
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ import pytest
 from quorate import Fence, StateWrite
 from quorate.consensus.engines.sql.port import Identity
 from quorate.consensus.engines.sql.postgres import PostgresLog
-from quorate.registry.state.stores.tables import tables_of
+from quorate.durable.stores.tables import tables_of
 from tests.support import run
 
 from .test_stores import new_store, opened

@@ -10,6 +10,8 @@ import pytest
 from quorate import Durable, Name, StateUnavailable, Table
 from quorate.consensus import Delete, Put
 from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.stores.checked import LOWEST
+from quorate.durable.stores.journal import FLOOR
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.state_tables import SimStates
 from quorate.jepsen_like.simulation.tables import Tables
@@ -22,8 +24,6 @@ from quorate.registry.records.keys import (
     encode_name,
     entities_partition,
 )
-from quorate.registry.state.stores.checked import LOWEST
-from quorate.registry.state.stores.journal import FLOOR
 
 from .support import Database
 
@@ -170,7 +170,7 @@ def cluster(monkeypatch):
     async def make(states=OLD, **options):
         async with Simulation(**{"nodes": 3, **options}, exports=[Counter, Rows], start=False) as sim:
             made = Cluster(sim)
-            monkeypatch.setattr("quorate.registry.state_store", made.open)
+            monkeypatch.setattr("quorate.durable.state_store", made.open)
             for name in sim.names:
                 sim.configure(name, states=states)
                 sim.restart(name)

@@ -10,8 +10,8 @@ from redis.asyncio import Redis
 
 from quorate import Timing
 from quorate.cli import main
-from quorate.registry.state.stores.records import SETTING
-from quorate.registry.state.stores.tables import names_tables
+from quorate.durable.stores.records import SETTING
+from quorate.durable.stores.tables import names_tables
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate import DoesNotStart, StateUnavailable
-from quorate.registry.state.stores.layout import NEEDS_PASSWORD
+from quorate.durable.stores.layout import NEEDS_PASSWORD
 from quorate.state_stores import StateStores
 
 from . import test_move

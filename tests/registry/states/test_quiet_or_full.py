@@ -12,8 +12,8 @@ from redis.asyncio import Redis
 
 from quorate import ConfigError, Node
 from quorate.consensus.engines.sql.postgres_url import read_url
-from quorate.registry.state.stores import availability
-from quorate.registry.state.stores.address import state_store
+from quorate.durable.stores import availability
+from quorate.durable.stores.address import state_store
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

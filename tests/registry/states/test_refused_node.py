@@ -7,8 +7,8 @@ import pytest
 
 import quorate
 from quorate.durable.hosting.node_storage import node_storage
+from quorate.durable.stores.sqlite import SqliteStates
 from quorate.registry.errors import StateUnavailable
-from quorate.registry.state.stores.sqlite import SqliteStates
 from tests.quorate.node_in_thread import free_port
 from tests.support import run
 

@@ -10,10 +10,10 @@ import asyncpg
 import pytest
 
 import quorate
+from quorate.durable.stores.address import state_store
+from quorate.durable.stores.port import Fence, StateWrite
+from quorate.durable.stores.sqlite import SqliteStates
 from quorate.registry.records.keys import encode_name, entities_partition
-from quorate.registry.state.stores.address import state_store
-from quorate.registry.state.stores.port import Fence, StateWrite
-from quorate.registry.state.stores.sqlite import SqliteStates
 from tests import servers
 from tests.quorate.test_entity_commands import running
 from tests.support import run
@@ -173,7 +173,7 @@ def test_a_refused_row_fails_only_its_message(url, cluster, caplog):
 
 
 def test_a_refused_hint_holds_up_no_other_hint(url, cluster, monkeypatch):
-    monkeypatch.setattr("quorate.registry.state.due.waker.TIDY_S", 0.01)
+    monkeypatch.setattr("quorate.durable.reminders.waker.TIDY_S", 0.01)
     key = "k" * 200
 
     async def main():

@@ -9,8 +9,7 @@ import pytest
 
 from quorate import Singleton
 from quorate.core import pack, unpack
-from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.due.reminder import (
+from quorate.durable.reminders.reminder import (
     ATTEMPTS,
     FIRST_DELAY_S,
     PAUSE_S,
@@ -18,6 +17,7 @@ from quorate.registry.state.due.reminder import (
     ReminderStatus,
     statuses_of,
 )
+from quorate.jepsen_like import Simulation, simulate
 
 from .support import both, cluster, find, move, owner
 
@@ -73,7 +73,7 @@ def _forget(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
+    monkeypatch.setattr("quorate.durable.reminders.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
 
 
 @pytest.mark.long

@@ -9,10 +9,10 @@ import pytest
 
 from quorate import Singleton, reentrant
 from quorate.core import TooLarge
+from quorate.durable.stores.owned import Owned
 from quorate.hashing import hash64
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, encode_name
-from quorate.registry.state.stores.owned import Owned
 
 
 @pytest.mark.parametrize("trouble", ["raise", "kill"])

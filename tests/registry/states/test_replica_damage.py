@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus import KeyValue
-from quorate.registry.state.stores import journal, replica, tail
-from quorate.registry.state.stores.replica import Damaged
+from quorate.durable.stores import journal, replica, tail
+from quorate.durable.stores.replica import Damaged
 from tests.support import run
 
 CLUSTER = b"cluster"

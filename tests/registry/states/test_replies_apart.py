@@ -9,9 +9,9 @@ import pytest
 
 from quorate import Durable, Fence, StateWrite, Table, TooLarge
 from quorate.consensus import Put
+from quorate.durable.stores import buckets
 from quorate.jepsen_like import simulate
 from quorate.registry.records.keys import PARTS
-from quorate.registry.state.stores import buckets
 from tests.support import run
 
 from .support import cluster, find, kill_owner

@@ -4,8 +4,8 @@ import asyncio
 
 from quorate import Fence
 from quorate.consensus.engines.sql.sqlite_connection import SqliteConnection
+from quorate.durable.stores.sqlite import SqliteStates
 from quorate.registry.errors import StaleFence
-from quorate.registry.state.stores.sqlite import SqliteStates
 
 
 def test_a_stale_claim_fails_alone_in_a_shared_transaction(tmp_path, monkeypatch):

@@ -15,12 +15,12 @@ import pytest
 
 from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, StateStore, StateWrite
 from quorate.consensus import Delete, OutcomeUnknown
-from quorate.registry import state_store
+from quorate.durable import state_store
+from quorate.durable.stores.coordination import CoordinationStates
+from quorate.durable.stores.journal import RECORDS
+from quorate.durable.stores.port import Changes
 from quorate.registry.records.keys import PARTS
 from quorate.registry.records.txn_groups import TxnGroups
-from quorate.registry.state.stores.coordination import CoordinationStates
-from quorate.registry.state.stores.journal import RECORDS
-from quorate.registry.state.stores.port import Changes
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
@@ -80,8 +80,8 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
 @pytest.mark.long
 def test_a_store_lists_the_keys_that_have_parts(address: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("coordination", "sqlite", "postgres"):
-        monkeypatch.setattr(f"quorate.registry.state.stores.{module}.KEYS_AT_ONCE", 3)
-    monkeypatch.setattr("quorate.registry.state.stores.replica.PAGE_ROWS", 3)
+        monkeypatch.setattr(f"quorate.durable.stores.{module}.KEYS_AT_ONCE", 3)
+    monkeypatch.setattr("quorate.durable.stores.replica.PAGE_ROWS", 3)
 
     async def listed(store: Any, owner: bytes) -> set[bytes]:
         return {key async for page in store.key_pages(owner) for key in page}

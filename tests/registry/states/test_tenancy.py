@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from quorate import CallError, DoesNotStart
+from quorate.durable.stores.tenancy import TENANT
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.stores.tenancy import TENANT
 
 from .ledger import Ledger
 from .support import Database, both, cluster, find

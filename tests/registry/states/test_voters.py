@@ -16,11 +16,11 @@ from quorate.cli.backup import _restore
 from quorate.cli.failures import CommandFailed
 from quorate.consensus import KeyValue, Overloaded
 from quorate.consensus.engines.pysyncobj.library import require_library
+from quorate.durable.stores import journal, replica, tail, voters
+from quorate.durable.stores.journal import FLOOR, RECORDS, Progress
+from quorate.durable.stores.port import Changes
+from quorate.durable.stores.voters import VoterStates
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.stores import journal, replica, tail, voters
-from quorate.registry.state.stores.journal import FLOOR, RECORDS, Progress
-from quorate.registry.state.stores.port import Changes
-from quorate.registry.state.stores.voters import VoterStates
 from tests.core.links.support import free_port
 from tests.support import run
 

@@ -8,8 +8,8 @@ from itertools import count
 import pytest
 
 import quorate
-from quorate.registry.state.stores.buckets import by_bucket
-from quorate.registry.state.transactions.parts import FORMER
+from quorate.durable.stores.buckets import by_bucket
+from quorate.durable.transactions.parts import FORMER
 from tests.models import store_by_name
 
 from .support import Database, cluster, find

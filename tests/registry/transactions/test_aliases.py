@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 import quorate
-from quorate.registry.state.models.stored_table import StoredTable
+from quorate.durable.models.stored_table import StoredTable
 from tests.registry.models.support import Stored, holding
 
 from .support import Purse, Refusal, Typed, numbered, on_bench

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 import quorate
+from quorate.durable.stores.hints import EXPIRING
 from quorate.jepsen_like import simulate
-from quorate.registry.state.stores.hints import EXPIRING
 from tests.quorate.integrations.test_otel import Spans
 from tests.registry.states.support import Database, cluster, find, owner
 

@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.state.models import slices
+from quorate.durable.models import slices
 
 from .support import Refusal, Scripted, on_bench
 

@@ -6,9 +6,9 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.state.models import stored_table
-from quorate.registry.state.models.snapshot import Snapshot
-from quorate.registry.state.transactions.parts import Parts
+from quorate.durable.models import stored_table
+from quorate.durable.models.snapshot import Snapshot
+from quorate.durable.transactions.parts import Parts
 
 from .support import Refusal, Typed, on_bench
 

@@ -7,10 +7,10 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.state.models import slices
-from quorate.registry.state.models.rows import Rows
-from quorate.registry.state.models.snapshot import Snapshot
-from quorate.registry.state.transactions import journal, parts
+from quorate.durable.models import slices
+from quorate.durable.models.rows import Rows
+from quorate.durable.models.snapshot import Snapshot
+from quorate.durable.transactions import journal, parts
 
 from .support import Purse, Refusal, Typed, on_bench
 from .test_convoy import add, outcomes, queued, refuse_next_write

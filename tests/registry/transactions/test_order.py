@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.durable.transactions import parts
 from quorate.registry.records import key_order
 from quorate.registry.records.keys import decode_name, encode_name
-from quorate.registry.state.transactions import parts
 
 KEYS = {
     "counted": list(range(500)),

@@ -6,8 +6,8 @@ import pytest
 
 import quorate
 from quorate.consensus import Delete, Put
+from quorate.durable.stores.records import SETTING
 from quorate.registry.records.keys import RELEASES
-from quorate.registry.state.stores.records import SETTING
 
 from .support import Typed, on_bench
 from .test_convoy import add

@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 from quorate import RemoteError
-from quorate.registry.state.stores.hints import EXPIRING
+from quorate.durable.stores.hints import EXPIRING
 
 from .support import Ear, OneEar, Purse, Refusal, Scripted, Typed, numbered, on_bench
 

@@ -13,7 +13,7 @@ import pytest
 from pydantic import BaseModel, Field
 
 import quorate
-from quorate.registry.state.models.owners import OWNED
+from quorate.durable.models.owners import OWNED
 from tests.registry.models.support import Stored, holding
 
 from .support import Bench, Purse, Refusal, Typed, on_bench
@@ -367,7 +367,7 @@ def test_few_rows_of_a_large_batch_stay_in_memory_and_keep_their_edits():
 
 
 def test_many_values_that_are_kept_after_their_removal_warn_once(monkeypatch):
-    monkeypatch.setattr("quorate.registry.state.models.state.MANY_OUTDATED", 300)
+    monkeypatch.setattr("quorate.durable.models.state.MANY_OUTDATED", 300)
     stored, kept = Stored(Purse), []
     with stored.message() as state:
         state.rows.update({key: [] for key in range(300)})

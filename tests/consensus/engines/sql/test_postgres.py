@@ -31,8 +31,8 @@ from quorate.consensus.engines.sql.postgres_connector import Connector
 from quorate.consensus.engines.sql.postgres_lines import Lines
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.consensus.store import SessionInfo
-from quorate.registry.state.stores.address import state_store
-from quorate.registry.state.stores.port import Fence
+from quorate.durable.stores.address import state_store
+from quorate.durable.stores.port import Fence
 from tests import servers
 from tests.core.host.test_hurry import JumpingClock, begun_late
 from tests.registry.states.ledger import Ledger

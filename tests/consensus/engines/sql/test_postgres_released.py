@@ -11,8 +11,8 @@ import pytest
 
 from quorate.consensus.engines.sql.port import DatabaseProblem, Identity
 from quorate.consensus.engines.sql.postgres import PostgresLog
-from quorate.registry.state.stores.address import state_store
-from quorate.registry.state.stores.checked import LOWEST
+from quorate.durable.stores.address import state_store
+from quorate.durable.stores.checked import LOWEST
 from tests import servers
 from tests.support import run
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from quorate import ConfigError
 from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_url import read_url
-from quorate.registry.state.stores.address import state_store
+from quorate.durable.stores.address import state_store
 
 BASE = "postgresql://ann:secret@/app"
 
