@@ -11,7 +11,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import encode_name
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 
 from . import stage as stages
 from .probes import DurableProbe, Probe, Reconciles

@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 
 from . import stage as contract
 from .probes import DurableProbe, Probe

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from queue import SimpleQueue
 
+from .durable import DURABLE
 from .links import LINKS
 from .mutant import Group, Mutant
 from .processes import PROCESSES
@@ -24,7 +25,7 @@ from .registry import REGISTRY
 from .sql import SQL
 from .trial import Trial
 
-GROUPS = (RAFT, PROCESSES, LINKS, REGISTRY, SQL)
+GROUPS = (RAFT, PROCESSES, LINKS, REGISTRY, DURABLE, SQL)
 JOBS_LIMIT = 8  # of them at a time, unless told otherwise
 
 

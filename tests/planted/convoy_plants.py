@@ -23,8 +23,8 @@ def read_before_its_commit():
 
 
 def a_read_waits_for_the_commit_that_it_has_seen():
-    from tests.registry.transactions.support import Typed, on_bench
-    from tests.registry.transactions.test_convoy import add, cents, queued
+    from tests.quorate.durable.transactions.support import Typed, on_bench
+    from tests.quorate.durable.transactions.test_convoy import add, cents, queued
 
     replied = []
 

@@ -42,7 +42,7 @@ def a_released_partition_is_started_for_its_reminder():
 
 def an_entity_is_started_for_its_reminder(released=False):
     from quorate.jepsen_like import simulate
-    from tests.registry.states.support import Database, cluster, find, kill_owner
+    from tests.quorate.durable.stores.support import Database, cluster, find, kill_owner
 
     class Alarm(Durable[Nothing]):
         idle_after_s = 1

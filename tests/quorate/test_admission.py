@@ -17,8 +17,8 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.members import decode_member, member_key
 from tests.core.links.support import free_port, until
 from tests.models import Nothing
+from tests.quorate.durable.stores.support import Database
 from tests.quorate.test_node_database import COOKIE, PATIENT
-from tests.registry.states.support import Database
 
 stores = pytest.mark.parametrize("store", ["raft", "sql"])
 

@@ -12,7 +12,7 @@ from quorate.consensus import session_keeper
 from quorate.integrations.tenure import compete
 from quorate.jepsen_like import Simulation, simulate
 from tests.models import Nothing
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 from tests.support import run
 
 GRACE = {"grace_s": 60, "lossless_store": True}

@@ -14,8 +14,8 @@ from quorate.core import RemoteError
 from quorate.core.authentication.cookie import COOKIE_VARIABLE
 from quorate.durable.stores import replica
 from tests.core.links.support import free_port
-from tests.registry.states.support import states_of
-from tests.registry.states.test_voters import trimmed
+from tests.quorate.durable.stores.support import states_of
+from tests.quorate.durable.stores.test_voters import trimmed
 from tests.support import run
 
 from .test_admission import Account, post

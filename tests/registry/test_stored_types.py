@@ -10,8 +10,7 @@ import pytest
 import quorate
 from quorate.core import Codec, EncodeError, Exports
 from tests.models import Nothing
-
-from .outbox.support import with_pair
+from tests.quorate.durable.outbox.support import with_pair
 
 
 @dataclass(frozen=True)

@@ -6,9 +6,9 @@ from quorate.durable.objects.kept_replies import expire_stored
 from quorate.durable.outbox.rows import Mark, decode_mark, encode
 from quorate.durable.stores.hints import EXPIRING
 from quorate.registry.routing.outbox_calls import BEGUN, BY_CALL
-from tests.registry.states.support import Database
-from tests.registry.states.test_durable import simulate
-from tests.registry.states.test_way_back import double, order
+from tests.quorate.durable.stores.support import Database
+from tests.quorate.durable.stores.test_durable import simulate
+from tests.quorate.durable.stores.test_way_back import double, order
 from tests.support import run
 
 FORMER = bytes.fromhex(

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests import servers
-from tests.registry.states import test_databases
+from tests.quorate.durable.stores import test_databases
 
 from .code import ROOT, Running, node_names, source_of
 

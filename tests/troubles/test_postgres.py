@@ -22,7 +22,7 @@ from quorate.core.admin.client import AdminClient
 from quorate.durable import state_store
 from tests import servers
 from tests.consensus.engines.sql.test_postgres import FORMAT_1
-from tests.registry.states.test_databases import RELEASED
+from tests.quorate.durable.stores.test_databases import RELEASED
 from tests.support import run
 
 from .ledger import LOOK_S, PATIENCE_S, Ledger, running, until

@@ -1,4 +1,4 @@
-"""What can happen to a Redis with states. Evictions and a switch-over are in `tests/registry/states/test_databases.py`."""
+"""What can happen to a Redis with states. Evictions and a switch-over are in `tests/quorate/durable/stores/test_databases.py`."""
 
 import asyncio
 import os

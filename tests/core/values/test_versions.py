@@ -83,7 +83,7 @@ def test_every_code_has_golden_bytes() -> None:
     pinned = {msgpack.unpackb(bytes.fromhex(golden)).code for _, golden in GOLDEN[1:]}
     others = {"REF": 7, "SINGLETON_REF": 21, "SINGLETON_MESSAGE": 22, "ENTITY_REF": 23, "ATTACHMENT": 24}
     others["NAME_REF"] = 33  # its bytes are pinned in tests/registry/names/test_name_ref.py
-    others["CONVERTED"] = 34  # and these in tests/registry/models/test_type_table.py
+    others["CONVERTED"] = 34  # and these in tests/quorate/durable/models/test_type_table.py
     assert {code.name: code.value for code in Code if code not in pinned} == others
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.core import Process
 from quorate.jepsen_like.simulation import Simulation, simulate
-from tests.registry.transactions.support import Typed, on_bench
-from tests.registry.transactions.test_convoy import add, queued
+from tests.quorate.durable.transactions.support import Typed, on_bench
+from tests.quorate.durable.transactions.test_convoy import add, queued
 
 
 async def body(self: Process) -> None:

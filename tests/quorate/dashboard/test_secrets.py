@@ -14,7 +14,7 @@ from quorate.durable.models.declared import Types
 from quorate.durable.models.mentions import secret_names
 from quorate.jepsen_like import Simulation, simulate
 from quorate.operations.stories.wording import of_state
-from tests.registry.models.support import Stored
+from tests.quorate.durable.models.support import Stored
 
 from .support import VIEWER, Operator, operating
 from .test_entities import opened

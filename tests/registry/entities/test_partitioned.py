@@ -30,7 +30,7 @@ from quorate.registry.records.keys import (
     WANTS,
     encode_name,
 )
-from tests.registry.states.support import Database, cluster
+from tests.quorate.durable.stores.support import Database, cluster
 from tests.registry.support import shrink
 
 NEIGHBOURS = ("ledger/106", "ledger/145", "ledger/254")  # in one partition

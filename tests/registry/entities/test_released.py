@@ -15,7 +15,7 @@ from quorate.registry.routing.delivery_machine import Delivery
 from quorate.registry.singletons import host
 from quorate.registry.singletons.partitions.partition_machine import KEEP_HISTORY
 from quorate.registry.singletons.shards.site import Site
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 
 RELEASED_S = 4  # an entity stops within two seconds, and its partition rests for one
 HINTED_S = 10  # hints are tidied first

@@ -11,7 +11,7 @@ from quorate.registry import HostConfig
 from quorate.registry.records.keys import ENTITIES
 from quorate.registry.records.singleton_records import STEADY_S
 from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest
-from tests.registry.states.support import cluster, find, move, owner
+from tests.quorate.durable.stores.support import cluster, find, move, owner
 from tests.registry.support import (
     Ledger,
     MemoryDisk,

@@ -8,7 +8,7 @@ import pytest
 from quorate import Durable, Name, Singleton
 from quorate.durable.stores.losses import AUDITED
 from quorate.jepsen_like import Simulation, simulate
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 from tests.support import run
 
 from .test_large_states import Heavy, started

@@ -35,7 +35,7 @@ from quorate.durable.stores.address import state_store
 from quorate.durable.stores.port import Fence
 from tests import servers
 from tests.core.host.test_hurry import JumpingClock, begun_late
-from tests.registry.states.ledger import Ledger
+from tests.quorate.durable.stores.ledger import Ledger
 from tests.support import run
 
 pytestmark = pytest.mark.long

@@ -15,9 +15,9 @@ from quorate.durable.stores.records import SETTING
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS, encode_name
 from tests.models import Nothing
-from tests.registry.states import test_reminder_failures as failures
-from tests.registry.states import test_reminders as basics
-from tests.registry.states.support import Database, both, cluster
+from tests.quorate.durable.stores import test_reminder_failures as failures
+from tests.quorate.durable.stores import test_reminders as basics
+from tests.quorate.durable.stores.support import Database, both, cluster
 
 from . import test_hints
 from .support import Bell, PlainBell, deploy, seen

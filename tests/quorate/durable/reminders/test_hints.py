@@ -15,7 +15,7 @@ from quorate.durable.stores.port import Fence
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.hint import HINT_BYTES
 from quorate.registry.records.keys import annex_of, encode_name, entities_partition
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 
 from .support import Bell, deploy, seen
 

@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 from quorate.durable.models.stored_table import StoredTable
-from tests.registry.models.support import Stored, holding
+from tests.quorate.durable.models.support import Stored, holding
 
 from .support import Purse, Refusal, Typed, numbered, on_bench
 from .test_growth import counted

@@ -2,7 +2,7 @@
 
 A task that a failure has left behind may fail a later message, which then returns to its last commit.
 A method keeps parts of the state in variables. It may fail if it changes a table or a state that it has replaced.
-For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
+For a campaign, run `python -m tests.quorate.durable.transactions.test_generated 1000`.
 """
 
 import asyncio

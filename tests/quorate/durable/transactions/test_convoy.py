@@ -7,8 +7,8 @@ import pytest
 import quorate
 from quorate.durable.stores.hints import EXPIRING
 from quorate.jepsen_like import simulate
+from tests.quorate.durable.stores.support import Database, cluster, find, owner
 from tests.quorate.integrations.test_otel import Spans
-from tests.registry.states.support import Database, cluster, find, owner
 
 from .support import Ear, Purse, Refusal, Typed, numbered, on_bench
 

@@ -9,7 +9,7 @@ from quorate import Retry, transaction
 from quorate.durable.reminders.reminder import ATTEMPTS
 from quorate.durable.reminders.rows import decode_row, part_of
 from quorate.jepsen_like import Simulation, simulate
-from tests.registry.states.support import Database, both, cluster, find, kill_owner, owner
+from tests.quorate.durable.stores.support import Database, both, cluster, find, kill_owner, owner
 
 from .support import Bell, PartitionedBell, PlainBell, deploy, seen
 

@@ -15,8 +15,8 @@ from quorate.cli import main as command
 from quorate.consensus import Timing
 from tests.core.links.support import free_port
 from tests.models import Nothing, store_by_name
-from tests.registry.states.support import Database
-from tests.registry.states.test_stores import KINDS, new_store
+from tests.quorate.durable.stores.support import Database
+from tests.quorate.durable.stores.test_stores import KINDS, new_store
 from tests.support import run
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ import pytest
 from quorate import RemoteError
 from quorate.core import Codec
 from quorate.core.distribution.call_results import decode_result, encode_error
-from tests.registry.transactions.support import Typed, on_bench
+from tests.quorate.durable.transactions.support import Typed, on_bench
 
 
 @pytest.mark.parametrize(

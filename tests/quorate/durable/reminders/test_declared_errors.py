@@ -3,7 +3,7 @@
 from quorate import raises
 from quorate.jepsen_like import Simulation, simulate
 from quorate.monitoring.troubles import list_troubles
-from tests.registry.states.support import find
+from tests.quorate.durable.stores.support import find
 
 from .support import Bell, seen
 

@@ -8,8 +8,8 @@ import pytest
 from pydantic import BaseModel, Secret
 
 import quorate
-from tests.registry.transactions.support import Purse, Refusal, Typed, on_bench
-from tests.registry.transactions.test_typed import change, failing
+from tests.quorate.durable.transactions.support import Purse, Refusal, Typed, on_bench
+from tests.quorate.durable.transactions.test_typed import change, failing
 from tests.support import run
 
 from .support import Stored, holding

@@ -11,7 +11,7 @@ import pytest
 
 import quorate
 from tests.models import Nothing
-from tests.registry.transactions.support import on_bench
+from tests.quorate.durable.transactions.support import on_bench
 
 INSTANCES = []
 

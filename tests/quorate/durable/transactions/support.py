@@ -7,7 +7,7 @@ from functools import wraps
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 
 CODE = []
 

@@ -1,4 +1,4 @@
-"""A plugin under which every reference count reads "still held": `python -m pytest -p tests.registry.models.all_held ...`."""
+"""A plugin under which every reference count reads "still held": `python -m pytest -p tests.quorate.durable.models.all_held ...`."""
 
 import sys
 

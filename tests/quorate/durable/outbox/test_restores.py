@@ -12,7 +12,7 @@ from quorate.durable.outbox import control, receiver
 from quorate.durable.stores.checked import LOWEST, Adapted
 from quorate.durable.stores.port import stale
 from quorate.jepsen_like import Simulation, simulate
-from tests.registry.states.support import Database
+from tests.quorate.durable.stores.support import Database
 
 pytestmark = pytest.mark.long
 stores = pytest.mark.parametrize("store", ["tables", "separate", "history", "files"])

@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field
 
 import quorate
 from quorate.durable.models.owners import OWNED
-from tests.registry.models.support import Stored, holding
+from tests.quorate.durable.models.support import Stored, holding
 
 from .support import Bench, Purse, Refusal, Typed, on_bench
 

@@ -10,7 +10,7 @@ from quorate import Node
 from quorate.durable.reminders import pages, waker
 from tests import servers
 from tests.core.links.support import free_port
-from tests.registry.states.test_databases import COOKIE, start
+from tests.quorate.durable.stores.test_databases import COOKIE, start
 from tests.support import run
 
 from .support import Bell

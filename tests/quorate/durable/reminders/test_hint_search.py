@@ -12,9 +12,9 @@ from quorate.consensus import Delete
 from quorate.jepsen_like import simulate
 from quorate.registry.records.keys import HAS_HINTS
 from tests.core.links.support import free_port
-from tests.registry.states.support import voter
-from tests.registry.states.test_databases import COOKIE
-from tests.registry.states.test_voters import trimmed
+from tests.quorate.durable.stores.support import voter
+from tests.quorate.durable.stores.test_databases import COOKIE
+from tests.quorate.durable.stores.test_voters import trimmed
 from tests.support import run
 from tests.troubles.ledger import until
 
