@@ -64,7 +64,9 @@ async def test_a_stopped_entity_is_freed_without_the_garbage_collector(bench, ki
     gc.disable()
     try:
         instance = await stopped(bench)
-        left = list(map(weakref.ref, filter(None, (instance, instance._quorate_runtime.journal))))
+        left = list(
+            map(weakref.ref, filter(None, (instance, getattr(instance._quorate_runtime, "journal", None))))
+        )
         del instance
         assert [one() for one in left if one()] == []
     finally:
