@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 from typing import Any, Literal
 
 from quorate import Node, QuorateError
-from quorate.durable.stores import replica
 from quorate.registry.records.keys import PARTITIONS, encode_name, partition_of
+lazy from quorate.durable.stores import replica
 
 from .harness import Figure, Target
 from .peers import postgres

@@ -15,7 +15,7 @@ from benchmarks.worker import LIMIT_S, Host, longest_turn_ms, rate
 from quorate.dashboard.overview import Overview
 from quorate.dashboard.peers import Peers
 from quorate.dashboard.query import Query
-from quorate.node import admin_client_of
+lazy from quorate.node import admin_client_of
 
 KNOWN = "known"
 SEARCHED = 100_000  # names

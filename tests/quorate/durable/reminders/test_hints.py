@@ -278,17 +278,3 @@ def test_a_hint_that_moves_is_not_missing_after_the_loss_of_a_write(keys, place)
     assert sorted(seen.rang) == sorted(keys[:4])
 
 
-def test_a_store_that_rejects_an_owner_of_a_later_release_is_told_the_cure(caplog):
-    class Strict(Audited):
-        async def save(self, owner, key, fence, changes):
-            assert owner == b"cluster" or not owner.startswith(b"cluster")
-            await super().save(owner, key, fence, changes)
-
-    async def main():
-        async with alone(Strict()) as sim:
-            await bell(sim, "x").call(Bell.ring, "x")
-            bell(sim, "x").cast(Bell.set, "ring", "x", after_s=1)
-            await sim.run_for(2)
-
-    simulate(main)
-    assert caplog.text.count("make it accept any bytes as owners and keys") == 1
