@@ -11,7 +11,7 @@ from typing import Any
 
 from quorate.core import DecodeError
 from quorate.core.processes.kernel import Kernel
-from quorate.core.servers.screens import detached
+from quorate.core.values.inferred_types import has_model
 from quorate.registry.description import description_of
 
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})  # need neither a copy nor a check
@@ -21,7 +21,7 @@ class LocalArguments:
     """Each node has one. `copier` loads the function that returns a deep copy of a value, for a `Durable`."""
 
     def __init__(self, kernel: Kernel, copier: Callable[[], Callable[[Any], Any]]) -> None:
-        self._kernel, self._copier = kernel, copier
+        self._copier = copier
         self._codec = kernel.codec
         self._types = kernel.call_types
 
@@ -36,13 +36,9 @@ class LocalArguments:
 
         If `kind` is None, the class cannot run here. Then the message waits for an owner elsewhere.
         """
-        if kind is None:
-            args, kwargs = (
-                tuple(detached(self._kernel, one) for one in args),
-                detached(self._kernel, dict(kwargs)),
-            )
-        elif description_of(kind).durable:
-            self._types.encoded(f"{kind.__qualname__}.{method}", args, kwargs)
+        if kind is None or has_model(kind):
+            if kind is not None:
+                self._types.encoded(f"{kind.__qualname__}.{method}", args, kwargs)
             with suppress(RecursionError):  # they cannot be sent either
                 args, kwargs = self._copy((args, dict(kwargs)))
         elif method in description_of(kind).methods:
