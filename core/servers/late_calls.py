@@ -52,7 +52,7 @@ def mark_methods(cls: type, methods: Methods) -> None:
     The library's own hooks are left alone: whether a class overrides one is told by their identity.
     """
     for name, method in methods.items():
-        is_hook = method.__module__.startswith(("quorate.core.", "quorate.registry."))
+        is_hook = method.__module__.startswith(("quorate.core.", "quorate.registry.", "quorate.durable."))
         if isinstance(method, FunctionType) and not (is_hook or hasattr(method, "_quorate_drops_late")):
             copy = FunctionType(
                 method.__code__, method.__globals__, name, method.__defaults__, method.__closure__

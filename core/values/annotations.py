@@ -27,7 +27,7 @@ from .text import exception_summary
 
 log = SafeLogger("quorate.process")
 
-_OWN = ("quorate.core.", "quorate.consensus.", "quorate.registry.", "quorate.pools.")
+_OWN = ("quorate.core.", "quorate.consensus.", "quorate.registry.", "quorate.durable.", "quorate.pools.")
 _FRAMEWORKS = sys.stdlib_module_names | {"pydantic", "msgspec", "typing_extensions"}
 _NO_SCOPE = Scope({}, {})
 

@@ -27,7 +27,7 @@ REFUSED = "refused with "  # before the type of an error
 EXAMPLES = 3  # objects that a trouble names
 ERROR_CHARS = 500
 _BRIEF_CHARS = 100
-_LIBRARY = ("quorate.core.", "quorate.registry.", "asyncio.")
+_LIBRARY = ("quorate.core.", "quorate.registry.", "quorate.durable.", "quorate.operations.", "asyncio.")
 _VALUES = re.compile(r"[^\w ./-]")  # where the values in the text of an error may begin
 
 
