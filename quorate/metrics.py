@@ -287,7 +287,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "singletons_failing": len(tally.failing),
         "singletons_paused": len(tally.paused),
         "outboxes_failing": 0
-        if (storage := singletons.lowlevel.storage.in_use()) is None
+        if (storage := singletons.lowlevel.storage.made) is None
         else storage.failing_outboxes(),
         "oldest_unsaved_seconds": vitals.oldest_unsaved_s,
         "save_overdue_seconds": vitals.save_overdue_s,

@@ -19,7 +19,7 @@ def unfinished(node: Node) -> Iterator[str]:
         yield f"messages wait for {decode_name(name)}, which does not start. Does the sandbox export its class?"
     for shard in host.shards.values():
         yield from _of_shard(shard)
-    has_storage = host.site.storage.in_use() is not None
+    has_storage = host.site.storage.made is not None
     for outbox in node_storage(node.singletons).post.failing.values() if has_storage else ():
         for row in (outbox.rows[number] for number in outbox.failed):
             if not row.refused:

@@ -35,7 +35,8 @@ async def _remind_reentrantly(server: Any, due: DueReminder) -> None:
 
 def _at_least_once(method: Method) -> Method:
     async def deliver(server: Any, /, *fields: Any, failures: int = 0) -> Any:
-        return await server._quorate_runtime.host().storage().deliver(server, method, fields, failures)
+        storage = await server._quorate_runtime.host().storage()
+        return await storage.deliver(server, method, fields, failures)
 
     return reentrant(deliver) if hasattr(method, "_quorate_reentrant") else deliver
 

@@ -6,7 +6,6 @@ and only a `Durable` gets copies of their containers.
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cached_property
 from typing import Any
 
 from quorate.core import DecodeError
@@ -18,16 +17,12 @@ SCALARS = frozenset({type(None), bool, int, float, str, bytes})  # need neither 
 
 
 class LocalArguments:
-    """Each node has one. `copier` loads the function that returns a deep copy of a value, for a `Durable`."""
+    """Each node has one. `copy` returns a deep copy of a value, for a `Durable`."""
 
-    def __init__(self, kernel: Kernel, copier: Callable[[], Callable[[Any], Any]]) -> None:
-        self._copier = copier
+    def __init__(self, kernel: Kernel, copy: Callable[[Any], Any]) -> None:
+        self._copy = copy
         self._codec = kernel.codec
         self._types = kernel.call_types
-
-    @cached_property
-    def _copy(self) -> Callable[[Any], Any]:
-        return self._copier()
 
     def passed(
         self, kind: Any, method: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]

@@ -110,8 +110,7 @@ class Host:
         return self.owners[name].vacate()
 
     def orphan_release(self, name: bytes) -> Guarded | None:
-        kind, storage = self.site.kind_of(name), self.site.storage.in_use()
-        has_reminders = storage is not None and storage.has_reminders(name)
+        kind, has_reminders = self.site.kind_of(name), self.site.storage.has_reminders(name)
         may_park = kind is None or description_of(kind).hands_over
         return self.partitions.orphan_release(name, may_park=may_park, has_reminders=has_reminders)
 

@@ -136,16 +136,16 @@ class SingletonsLowLevel:
 
     async def states_probed(self) -> None:
         """Wait briefly until `why_no_states` has a first result. See `Node.ready`."""
-        if (storage := self.storage.in_use()) is not None:
+        if (storage := self.storage.made) is not None:
             await storage.probed()
 
     def why_no_states(self) -> str:
         """Why this node cannot use the database of its states, or "". See `Node.health`."""
-        return "" if (storage := self.storage.in_use()) is None else storage.why_not()
+        return "" if (storage := self.storage.made) is None else storage.why_not()
 
     def why_restart(self) -> str:
         """The problem with the database of the states that only a restart can cure, or ""."""
-        return "" if (storage := self.storage.in_use()) is None else storage.why_restart()
+        return "" if (storage := self.storage.made) is None else storage.why_restart()
 
     def loop_delay_s(self) -> float:
         """By how much the event loop has delayed this service's timer at most, in about the last 10 s."""

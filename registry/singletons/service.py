@@ -51,7 +51,7 @@ from quorate.registry.records.members import (
 from quorate.registry.records.singleton_records import SingletonSpec, decode_spec
 from quorate.registry.records.statuses import DrainReport, Hidden, SingletonStatus, status_of
 from quorate.registry.singletons.shards.site import HostConfig
-from quorate.registry.singletons.shards.storage import Storage
+from quorate.registry.singletons.shards.storage import UpperFloor
 
 from .comparison import find_regression
 from .first_state import FirstState
@@ -101,7 +101,7 @@ class Singletons:
         library: str = "",
         passes_on: bool = False,
         refused: Callable[[Exception], None] = lambda error: None,
-        storage: Callable[[Parts], Storage] | None = None,
+        floor: UpperFloor | None = None,
     ) -> None:
         def refuse(error: Exception) -> None:
             self.lowlevel.refuse(error)
@@ -119,7 +119,7 @@ class Singletons:
             refused=refuse,
         )
         parts = self._parts = Parts(
-            node, store, disk, storage, config or HostConfig(), offer, max_moves, settle_s, labels.version
+            node, store, disk, floor, config or HostConfig(), offer, max_moves, settle_s, labels.version
         )
         self.lowlevel = SingletonsLowLevel(
             node, store, parts, self.get if declares else None, self._add, only_calls=not listed

@@ -30,7 +30,7 @@ class TroubleRecord:
 
     def look(self) -> None:
         site, written = self._site, self._written
-        storage = site.storage.in_use()
+        storage = site.storage.made
         has_outboxes = storage is not None and storage.failing_outboxes()
         suspects = site.failures.groups or has_outboxes or site.kernel.task_cache.lingering
         if not (suspects or written is None or written[1]):

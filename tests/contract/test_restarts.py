@@ -67,6 +67,13 @@ class CastsWrongly(Probe):
             quorate.Ref.of(self).cast(Probe.fail)
 
 
+class SendsWrongly(RingsWrongly):
+    def take_over(self, state):
+        Probe.take_over(self, state)
+        if self.words:
+            quorate.Ref.of(self).send("ring")
+
+
 class RunsWrongly(Saves):
     async def run(self):
         await asyncio.sleep(0.05)
@@ -102,7 +109,7 @@ async def test_a_call_behind_many_failing_casts_is_answered(stage):
     assert replies == [[]] * len(stage.subjects)
 
 
-@on_stage(RingsWrongly, CastsWrongly, RunsWrongly)
+@on_stage(RingsWrongly, CastsWrongly, SendsWrongly, RunsWrongly)
 async def test_a_singleton_that_fails_by_itself_starts_ever_later_although_it_is_called(stage):
     singletons = [one for one in stage.subjects if one.kind != "entity"]
     await stage.tell("note", "a", subjects=singletons)

@@ -130,15 +130,12 @@ class Catalog:
         """Raises whatever the stores raise, and `SingletonError` while the partition moves. Then the caller should ask again."""
         return await self._questions[question](*args)
 
-    def serve(self, request: Request) -> None:
-        async def reply() -> None:
-            try:
-                async with timeout(self.site.clock, ANSWER_S):
-                    request.reply(list(await self.answer(*request.args)))
-            except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-                request.fail(RemoteError(*exception_parts(error)))
-
-        self.site.task(reply())
+    async def serve(self, request: Request) -> None:
+        try:
+            async with timeout(self.site.clock, ANSWER_S):
+                request.reply(list(await self.answer(*request.args)))
+        except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+            request.fail(RemoteError(*exception_parts(error)))
 
     # The questions. With `anyway`, a node answers from the stores although another one is the owner.
 

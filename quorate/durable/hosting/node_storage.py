@@ -6,7 +6,6 @@ from typing import Any, cast
 
 from quorate.durable.entities.catalog import Catalog
 from quorate.durable.entities.entities import Entities
-from quorate.durable.models.copies import detached
 from quorate.durable.outbox.entrance import Entrance
 from quorate.durable.outbox.post import Post
 from quorate.durable.outbox.stored import report_removal
@@ -19,7 +18,6 @@ from quorate.durable.stores.port import StateStore
 from quorate.durable.stores.sweeper import Sweeper
 from quorate.registry import Singletons
 from quorate.registry.placement.identities import identity_of
-from quorate.registry.records.keys import STORED
 from quorate.registry.records.statuses import Hidden
 from quorate.registry.records.troubles import Trouble
 from quorate.registry.singletons.parts import Parts
@@ -59,7 +57,7 @@ class NodeStorage:
         self._loss_watch = LossWatch(site, shards, stores, self.post)
         self.after_save = Entrance(node.lowlevel.kernel, directory, partial(identity_of, store)).after_save
         parts.router.after_save = self.after_save  # the direct way
-        self.detached, self.serve = detached, self.catalog.serve
+        self.serve = self.catalog.serve
 
     def open(self) -> None:
         self.sweeper.open()
@@ -80,13 +78,6 @@ class NodeStorage:
         await self.stores.homes.close()
 
     # Shards
-
-    def has_any(self, shard: bytes) -> bool:
-        has_record = self._site.store.peek(STORED + shard).value is not None
-        return has_record or self.stores.has_reminders(shard) or self.stores.has_hints(shard)
-
-    def has_reminders(self, shard: bytes) -> bool:
-        return self.stores.has_reminders(shard)
 
     def of_shard(self, shard: Shard) -> OwnedStorage:
         return OwnedStorage(shard, self)

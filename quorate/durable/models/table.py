@@ -68,8 +68,6 @@ class Table(MutableMapping[K, V]):
     * To replace all rows, assign `quorate.Table({...})`. A `dict` works too, but type checkers reject it. The former
       table keeps its rows, and becomes read-only.
     * In a reply, a table arrives as a `dict`. `Table()` and `Table({...})` are in memory, as a unit test needs them.
-
-    In a `Durable` without a model, a table is a view of the rows that its name has now, and reading a row returns a copy.
     """
 
     __slots__ = ("__weakref__", "_quorate_keeper", "_quorate_rows")

@@ -19,7 +19,7 @@ from functools import partial
 from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, Delete, Get, Op, Put, Store, unchanged
 from quorate.consensus.state.commands import COMMAND_LIMIT_BYTES
 from quorate.core import QuorateError, TooLarge, slices
-from quorate.registry.records.keys import PARTS, sized, too_long
+from quorate.registry.records.keys import PARTS, REMINDERS, sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import buckets
@@ -31,7 +31,6 @@ from .sizes import Sizes
 
 REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
 SLICE_BYTES = 64 * 1024  # of buckets that are decoded in one turn of the loop
-REMINDERS = b"r"  # begins their owners, which get no rows
 REPLY_BYTES = len(REPLY)
 
 Step = tuple[list[Op], bool]

@@ -59,6 +59,7 @@ from quorate.registry.records.batcher import UNDER_WAY, Batcher
 from quorate.registry.records.keys import (
     HAS_HINTS,
     IN_USE,
+    REMINDERS,
     STORED,
     annex_of,
     decode_name,
@@ -71,7 +72,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 from .availability import Availability, Obstacle
 from .checked import Adapted, CheckedStore
 from .concurrency import both
-from .coordination import REMINDERS, CoordinationStates
+from .coordination import CoordinationStates
 from .hints import DUE, EXPIRING, EXPIRY, FLUSH, FLUSHED, FRONT, HINTED, Front, Watcher
 from .homes import Home, Homes, States
 from .losses import Losses, history_of

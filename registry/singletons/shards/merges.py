@@ -1,4 +1,7 @@
-"""Delivers the states that wait in a shard's `Ledger` to the `reconcile` of their objects, and records the results."""
+"""Delivers the states that wait in a shard's `Ledger` to the `reconcile` of their objects, and records the results.
+
+That is for partitions. A plain singleton's merge goes from `custody/tenure.py` straight to `merge_message.py`, which serves both.
+"""
 
 import asyncio
 import logging

@@ -983,11 +983,12 @@ class Shard:
 
     def stored(self) -> ShardStorage | None:
         """`storage`, or None if the class is no `Durable`, and no owner of the shard has stored anything."""
-        if self._storage is None and not self.description.durable:
-            of_node = self.site.storage.in_use()
-            if of_node is None or not of_node.has_any(self.lease.name):
-                return None
-        return self.storage()
+        has_any = (
+            self._storage is not None
+            or self.description.durable
+            or self.site.storage.has_any(self.lease.name)
+        )
+        return self.storage() if has_any else None
 
 
 def _is_held(one: Activation) -> bool:

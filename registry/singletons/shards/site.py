@@ -38,7 +38,7 @@ from .message import Message
 from .pacer import Pacer
 from .saves import Saves
 from .state_reports import StateReports
-from .storage import StorageOnDemand
+from .storage_on_demand import StorageOnDemand
 
 if TYPE_CHECKING:
     from quorate.registry.objects.children import Children

@@ -8,11 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 import quorate
-from quorate.consensus import Op, Store, Watch
-from quorate.core import ConfigError, Request
+from quorate.consensus import Op
+from quorate.core import Request
 from quorate.registry.objects.runtime import PlainServices
 from quorate.registry.records.addresses import Address
-from quorate.registry.records.keys import OF_STORED_STATE
 from quorate.registry.records.statuses import Hidden
 from quorate.registry.records.troubles import Trouble
 
@@ -106,22 +105,11 @@ class Storage(Protocol):
 
     # For shards and routers
 
-    def has_any(self, shard: bytes) -> bool:
-        """Whether an owner of this shard may have stored anything."""
-        ...
-
-    def has_reminders(self, shard: bytes) -> bool:
-        """Whether the coordination store may have any."""
-        ...
-
     def of_shard(self, shard: "Shard") -> ShardStorage: ...
 
     def after_save(
         self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None: ...
-
-    def detached(self, value: Any) -> Any:
-        """A copy of a value that shares nothing with a state."""
 
     # For the node's admission and health
 
@@ -156,7 +144,7 @@ class Storage(Protocol):
         self, identity: Callable[[], str], confirm: Callable[[str], Any], concurrency: int, timeout_s: float
     ) -> "quorate.Entities[Any]": ...
 
-    def serve(self, request: Request) -> None:
+    async def serve(self, request: Request) -> None:
         """Answer one of the `ENTITY_QUESTIONS`."""
 
     async def hidden_states(self) -> Hidden: ...
@@ -164,47 +152,15 @@ class Storage(Protocol):
     async def accept_state_store(self) -> None: ...
 
 
-class StorageOnDemand:
-    """Makes the `Storage` of a node when it is first needed."""
+class UpperFloor(Protocol):
+    """What a node passes in. It loads no code of stored state until one of these is called."""
 
-    def __init__(self, store: Store, make: Callable[[], Storage] | None) -> None:
-        self._store, self._make = store, make
-        self._storage: Storage | None = None
-        self._watches: list[Watch] = []
-        self._is_open = False
-        self._is_needed = False  # the cluster has stored state, with which every node may have to help
+    async def load(self) -> None:
+        """Import that code, without holding up the event loop."""
 
-    def open(self) -> None:
-        self._is_open = True
-        if self._storage is not None:
-            self._storage.open()
-        elif self._make is not None:
-            self._is_needed = any(self._store.peek_range(prefix).value for prefix in OF_STORED_STATE)
-            self._watches = [self._store.watch(prefix, self._seen) for prefix in OF_STORED_STATE]
+    def storage(self, parts: Any) -> Storage:
+        """`parts` are those of `Singletons`."""
+        ...
 
-    def close(self) -> None:
-        self._is_open = self._is_needed = False
-        self._unwatch()
-        if self._storage is not None:
-            self._storage.close()
-
-    def get(self) -> Storage:
-        if self._storage is None:
-            if self._make is None:
-                raise ConfigError("only a `Node` has stored states, reminders and outboxes")
-            self._unwatch()
-            self._storage = self._make()
-            if self._is_open:
-                self._storage.open()
-        return self._storage
-
-    def in_use(self) -> Storage | None:
-        """None while neither this node nor its cluster has stored state."""
-        return self.get() if self._is_needed else self._storage
-
-    def _seen(self, _: object) -> None:
-        self._is_needed = True
-
-    def _unwatch(self) -> None:
-        while self._watches:
-            self._watches.pop().cancel()
+    def detached(self, value: Any) -> Any:
+        """A copy of a value that shares nothing with a state."""

@@ -276,5 +276,3 @@ def test_a_hint_that_moves_is_not_missing_after_the_loss_of_a_write(keys, place)
 
     simulate(main)
     assert sorted(seen.rang) == sorted(keys[:4])
-
-
