@@ -14,9 +14,9 @@ import asyncpg
 from crc32c import crc32c
 
 from quorate import Node
+from quorate.durable.reminders.pages import FAR_LIMIT, is_page
 from quorate.registry.records.keys import annex_of, encode_name, entities_partition, sized
 lazy from quorate.durable.hosting.node_storage import node_storage
-lazy from quorate.durable.reminders.pages import FAR_LIMIT, is_page
 lazy from quorate.durable.stores import replica
 lazy from quorate.durable.stores.hints import DUE, FRONT
 lazy from quorate.durable.stores.port import StateWrite

@@ -147,6 +147,7 @@ class Process:
 
     pid, dependents, terminated, verify = None, NoTasks(), False, None
     ended_by_message = used = True
+    failed_caller = None
     copy_every_s, state_version = None, 0
     _quorate_cell = property(lambda self: SimpleNamespace(control=self))
     _quorate_description = property(lambda self: self.home.description)

@@ -31,7 +31,9 @@ def mutant(group: Group, name: str) -> AbstractContextManager[None]:
 @contextmanager
 def edited(path: str, old: str, new: str) -> Iterator[None]:
     """Run the functions of a file of the library as if `new` stood in place of `old`. `path` is from the root."""
-    module = importlib.import_module(".".join(["quorate", *Path(path).with_suffix("").parts]))
+    module = importlib.import_module(
+        ".".join(["quorate", *Path(path.removeprefix("quorate/")).with_suffix("").parts])
+    )
     source, file = inspect.getsource(module), inspect.getfile(module)
     assert source.count(old) == 1, f"{old!r} is {source.count(old)} times in {path}"
     before, after = (

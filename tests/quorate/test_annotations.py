@@ -134,7 +134,7 @@ def test_a_node_that_was_only_given_a_ref_has_the_types_of_what_it_calls(sort, c
             with pytest.raises(SoldOut) as raised:
                 await ref.call(Cart.refuse, Item(), owner.entity(Cart, "other"))
             assert raised.value.item == Item()
-        assert isinstance(raised.value, quorate.RemoteError)
+        assert isinstance(raised.value.__cause__, quorate.RemoteError)
 
     run(story, [Cart], callers=2)
     assert warnings(caplog) == []

@@ -45,6 +45,7 @@ STATUS: dict[str, Any] = {
     "singletons": [
         {
             "name": "billing/ledger",
+            "listed": "billing/ledger",
             "kind": "ledger.Ledger",
             "pin": None,
             "assigned": "a@127.0.0.1:9101",
@@ -57,6 +58,7 @@ STATUS: dict[str, Any] = {
 NAMES = [
     {
         "name": f"user/{number:03d}/{'x' * 60}",
+        "listed": f"user/{number:03d}/{'x' * 60}",
         "pid": f"<a/{number}>",
         "node": "a@127.0.0.1:9101",
         "fence": number,
@@ -64,7 +66,7 @@ NAMES = [
     }
     for number in range(100, 103)
 ]
-LEDGER = {"name": "ledger", "pid": None, "node": None, "fence": 0, "kind": "shop.Ledger"}
+LEDGER = {"name": "ledger", "listed": "ledger", "pid": None, "node": None, "fence": 0, "kind": "shop.Ledger"}
 PAGE = 2
 
 
@@ -86,7 +88,14 @@ async def _whereis(name: Any) -> object:
     if name == "billing/ledger":
         return STATUS["singletons"][0]
     if name == "paused":
-        return {"name": "paused", "owner": None, "fence": 0, "kind": "shop.Ledger", "paused": True}
+        return {
+            "name": "paused",
+            "listed": "paused",
+            "owner": None,
+            "fence": 0,
+            "kind": "shop.Ledger",
+            "paused": True,
+        }
     return NAMES[0] if name == NAMES[0]["name"] else None
 
 

@@ -244,7 +244,7 @@ def test_a_file_that_is_no_text_is_no_verdict(tmp_path: Path, capsys: pytest.Cap
     path = tmp_path / "history"
     path.write_bytes(b"{:value \xfc}")
     assert check(str(path), "--model", "kv") == NO_VERDICT
-    assert f"{path} is not valid UTF-8: line 1" in complaint(capsys)
+    assert f"{path} is not UTF-8: line 1" in complaint(capsys)
 
 
 def test_no_verdict_with_json_is_a_document_too(capsys: pytest.CaptureFixture[str]) -> None:

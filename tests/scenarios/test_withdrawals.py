@@ -138,14 +138,12 @@ def test_a_call_can_be_taken_back_again_when_its_host_has_returned_it():
     assert [one.message.body for one in route.flushed(flush.token, owner, alive=True)] == ["kept"]
 
 
-def test_a_call_that_has_waited_and_cannot_be_sent_raises_the_errors_of_both_releases():
+def test_a_call_that_has_waited_and_cannot_be_sent_raises_an_encode_error():
     async def scenario(sim, node):
         await node.drain()
         with pytest.raises(quorate.EncodeError, match="object") as caught:
             await node.entity(Wallet, 1).call(Wallet.pay, object())
-        error = caught.value
-        assert isinstance(error, quorate.RemoteError) and error.path
-        assert (error.type_name, error.outcome) == ("quorate.core.errors.EncodeError", "no")
+        assert caught.value.path and caught.value.outcome == "no"
 
     play(scenario)
 

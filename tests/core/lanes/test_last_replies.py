@@ -47,14 +47,14 @@ def test_a_forwarded_call_ends_after_the_messages_of_its_new_receiver(
             there, seen = sim.node("n2"), list[bool]()
             first, second = await there.start(Talker), await there.start(Talker)
             for ref in (first, second):
-                there.control(ref.pid).hold()
+                there.lowlevel.control(ref.pid).hold()
             node.spawn(ask, node.ref(first.pid, Talker), method, seen)
             await sim.run_for(0.1)
-            there.control(first.pid).redirect(second.pid)
+            there.lowlevel.control(first.pid).redirect(second.pid)
             if forwarder_exits:
                 there.exit(first.pid, "kill")
                 await there.down(first.pid)
-            there.control(second.pid).release()
+            there.lowlevel.control(second.pid).release()
             await sim.run_for(4)
             assert seen == [True]
 
