@@ -252,14 +252,17 @@ class Idle(OnDemand):
     def _sleepers(self) -> Sleepers:
         return Sleepers(None, None, None)  # the object has no outbox, so they stay empty
 
+    @_sleepers.setter
+    def _sleepers(self, sleepers: Sleepers) -> None: ...
+
 
 class Home(Shard):
     """A `Shard` with one activation. It is also its own lease, site, kernel, pacer and `States`."""
 
     name, fence, now_s, clock, keys = KEY, FENCE, 0.0, None, Keys(None)
     waiting = property(lambda self: {KEY: ()} if self.trouble == NOT_TAKEN else {})  # so no save is repeated
-    is_open = over = was_durable = _quiescing = _jobs_held = _may_stay = False
-    _change = _on_end = _waker = None
+    is_open = over = _quiescing = _jobs_held = _may_stay = False
+    _change = _on_end = _storage = None
     lease = site = kernel = loop = pacer = states = reports = saves = property(lambda self: self)
     unsaved, no_state = property(lambda self: {}), b"None"
     listener = kind = _class_name = None
@@ -301,6 +304,9 @@ class Home(Shard):
     def call_soon(self, renew: object, context: object) -> None: ...
 
     def mark_used(self) -> None: ...
+
+    def storage(self) -> Any:
+        return SimpleNamespace(sleepers=None)
 
     def now(self) -> float:
         return 0.0

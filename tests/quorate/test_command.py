@@ -229,7 +229,7 @@ def test_states_that_only_the_library_names_are_described(capsys: pytest.Capture
 def test_without_a_session_the_status_says_that_owners_may_be_out_of_date(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    ledger = {"name": "ledger", "owner": "c@127.0.0.1:9103", "fence": 7}
+    ledger = {"name": "ledger", "listed": "ledger", "owner": "c@127.0.0.1:9103", "fence": 7}
     print_status({"session_valid_for_s": 2.0, "singletons": [ledger]})
     assert "singleton  runs on " in capsys.readouterr().out
     print_status({"session_valid_for_s": 0.0, "singletons": [ledger]})
