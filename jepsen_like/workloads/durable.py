@@ -14,6 +14,7 @@ from typing import ClassVar
 
 from quorate.core import Ref, reentrant
 from quorate.durable import Durable, Table, commit, transaction
+from quorate.durable.objects.runtime import DurableRuntime
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
@@ -71,9 +72,8 @@ class DurableLedger(EntityWithoutHandOver, Durable[Entries]):
     async def _has_reminders_to_run(self) -> bool:
         """`list_reminders` would leave out an interrupted `confirm` that has set its successor, although it is repeated."""
         runtime = runtime_of(self)
-        reminders = None if runtime is None else runtime.state_reminders()
-        assert reminders is not None
-        return any(not one.given_up for one in await reminders.all())
+        assert isinstance(runtime, DurableRuntime)
+        return any(not one.given_up for one in await runtime.state_reminders().all())
 
     async def _remind(self, id_: int) -> None:
         await self.set_reminder(self.confirm, id_, after_s=id_ % 4, name=str(id_))

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import Any
 
 from quorate.core import From, reentrant
 from quorate.registry.routing.messages import REENTRANT_REMINDER, REMINDER
@@ -15,22 +15,19 @@ _LISTED = "_quorate_listed"
 Method = Callable[..., Any]
 
 
-class DueReminder(Protocol):
-    async def run_on(self, server: Any) -> None: ...
-
-
 def unrecorded_ways(methods: dict[str, Method]) -> dict[str, Method]:
     variants = {name + DELIVER: _at_least_once(one) for name, one in methods.items() if name.isidentifier()}
     return variants | {REMINDER: remind, REENTRANT_REMINDER: _remind_reentrantly}
 
 
-async def remind(server: Any, due: DueReminder) -> None:
-    await due.run_on(server)
+async def remind(server: Any, due: object) -> None:
+    storage = await server._quorate_runtime.host().storage()
+    await storage.remind(server, due)
 
 
 @reentrant
-async def _remind_reentrantly(server: Any, due: DueReminder) -> None:
-    await due.run_on(server)
+async def _remind_reentrantly(server: Any, due: object) -> None:
+    await remind(server, due)
 
 
 def _at_least_once(method: Method) -> Method:

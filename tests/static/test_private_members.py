@@ -10,7 +10,7 @@ from quorate.registry.objects.functions import Function
 
 from .test_layout import sources
 
-OWNERS = ("quorate.registry.objects.", "quorate.durable.objects.", "quorate.registry.description")
+OWNERS = ("quorate.registry.objects.", "quorate.durable.objects", "quorate.registry.description")
 PRIVATE = re.compile(r"_quorate_\w+")
 
 

@@ -4,15 +4,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from inspect import iscoroutine
 from math import inf
 from typing import Any, Protocol, cast
 
 from quorate.consensus import Op
 from quorate.core import QuorateError, Request
+from quorate.durable.objects import plain_calls
 from quorate.durable.objects.asked_reminders import checked_reminder
 from quorate.durable.objects.kept_replies import DAY_S, expire_stored
-from quorate.durable.outbox.delivery import UnmarkedDelivery
 from quorate.durable.outbox.post import Post
 from quorate.durable.outbox.rows import after_deletion
 from quorate.durable.outbox.stored import confirms, report_removal
@@ -24,11 +23,9 @@ from quorate.durable.reminders.waker import Wake, Waker
 from quorate.durable.stores.hints import EXPIRING
 from quorate.durable.stores.owned import Owned, Stores
 from quorate.durable.stores.records import Stored
-from quorate.durable.transactions.plain_call import plain_call
 from quorate.registry.objects.runtime import AskedReminder, Runtime
 from quorate.registry.records.keys import STORED
 from quorate.registry.routing.messages import WAKE
-from quorate.registry.routing.outbox_calls import Attempt
 from quorate.registry.singletons.shards.activation import Activation
 from quorate.registry.singletons.shards.lease import GuardedRecord
 from quorate.registry.singletons.shards.lifecycle import Stage
@@ -254,8 +251,10 @@ class OwnedStorage:
     async def deliver(
         self, server: Any, method: Callable[..., Any], fields: Sequence[Any], failures: int
     ) -> Any:
-        delivery = UnmarkedDelivery(self.post, self._site.codec, method, Attempt(*fields), failures)
-        return await delivery.run(None, partial(plain_call, iscoroutine, method, server))
+        return await plain_calls.deliver(self.post, server, method, fields, failures)
+
+    async def remind(self, server: Any, due: Due) -> None:
+        await plain_calls.remind(server, due)
 
 
 def storage_of(shard: Shard) -> OwnedStorage:

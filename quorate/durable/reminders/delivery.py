@@ -11,7 +11,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import blake2b
-from inspect import isawaitable
 from typing import Any, Protocol
 
 from quorate.core import Clock, DecodeError, Exit, Request, pack
@@ -19,7 +18,6 @@ from quorate.core.goals import reachable
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import signature
-from quorate.durable.transactions.plain_call import plain_call
 from quorate.durable.transactions.way import Way, running_way
 from quorate.registry.errors import Retry
 from quorate.registry.records.failures import Failures
@@ -70,12 +68,6 @@ class Due:
     def current(self) -> bool:
         """False if the reminder was cancelled or replaced meanwhile."""
         return self.deliveries.is_current(self.reminder)
-
-    async def run_on(self, server: Any) -> None:
-        """Call the method, outside of any transaction."""
-        method = server._quorate_methods.get(self.reminder.method)
-        run = ReminderRun(server, server._quorate_cell.kernel, method, self)
-        await run.run(None, partial(plain_call, isawaitable, method, server))
 
     def request(self, kind: Any) -> Request:
         """This message for an object of that class."""

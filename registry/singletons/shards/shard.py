@@ -808,7 +808,7 @@ class Shard:
     def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
         """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
         storage, record = self._storage, self.states.record(key)
-        one = (
+        one: Activation = (
             Activation(self, key, fence, record)
             if storage is None
             else storage.activation(key, fence, record)

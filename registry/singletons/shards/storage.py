@@ -2,10 +2,12 @@
 
 `quorate/durable/hosting/` implements it, and the node passes that in. It is loaded and opened when it is first needed: for a `Durable`
 class, a reminder, a message of an outbox, an operator's question, or because the store shows that the cluster has stored state.
+
+Shards and activations import this module, so it calls their types `Any`.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import quorate
 from quorate.consensus import Op
@@ -17,11 +19,6 @@ from quorate.registry.records.troubles import Trouble
 
 from .message import Message
 
-if TYPE_CHECKING:
-    from .activation import Activation
-    from .lease import GuardedRecord
-    from .shard import Shard
-
 ENTITY_QUESTIONS = "quorate.entities"  # the service by which nodes list and show entities
 
 
@@ -30,7 +27,7 @@ class Sleepers(Protocol):
 
     def __bool__(self) -> bool: ...
 
-    def stops(self, entity: "Activation") -> None: ...
+    def stops(self, entity: Any) -> None: ...
 
     def defers(self, message: Message) -> bool:
         """Whether this message would only wake an entity too early. If so, it comes again later."""
@@ -50,7 +47,8 @@ class ShardStorage(PlainServices, Protocol):
     def open(self) -> None:
         """Begin to deliver what earlier owners have left."""
 
-    def activation(self, key: bytes, fence: int, record: "GuardedRecord") -> "Activation": ...
+    def activation(self, key: bytes, fence: int, record: Any) -> Any:
+        """Make the `Activation` of a key."""
 
     def gone(self, key: bytes) -> None:
         """Nothing is left of the activation of this key."""
@@ -105,7 +103,7 @@ class Storage(Protocol):
 
     # For shards and routers
 
-    def of_shard(self, shard: "Shard") -> ShardStorage: ...
+    def of_shard(self, shard: Any) -> ShardStorage: ...
 
     def after_save(
         self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]
