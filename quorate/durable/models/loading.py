@@ -11,8 +11,9 @@ from .flattener import flatten
 from .layout import has_field, parts_of, require_format
 from .memory import OWN_UNSET, STATE, Field, Given, Memory
 from .outdated import Why
-from .reach import private_copy
-from .records import assign, given_in, set_given
+from .owners import OWNED
+from .reach import mutable_parts, private_copy
+from .records import ATOMS, assign, given_in, set_given
 from .rows import Rows
 from .snapshot import ids_in
 from .stored_table import StoredTable
@@ -119,6 +120,7 @@ def _load_fields(memory: Memory, names: dict[str, bytes], stored: dict[str, dict
         memory.given = Given(frozenset(given), parts.get(OWN_UNSET))
         set_given(memory.instance, given.union(unsaved))
     for name, field in fields.items():
+        memory.claim(field.snapshot)
         if (former := memory.fields.get(name)) is not None:
             memory.outdated.add([(former.snapshot, f"{STATE}.{name}")], Why.COPIED)
             if getattr(memory.instance, name, None) is former.snapshot.value:
@@ -164,6 +166,8 @@ def _loaded_field(
 ) -> Field:
     found = stored_name.decode() in data
     supplied = found and memory.unknown.collect(data[stored_name.decode()], value)
+    if not found and _has_used_default(memory, name):
+        value = memory.schema.values[name](memory.plain(memory.schema.defaults[name]))
     if supplied or not found:  # a default factory may return a constant
         value = private_copy(value, memory.unknown)
     plain, snapshot = flatten(value, memory.unknown)
@@ -174,6 +178,12 @@ def _loaded_field(
             name, field, value, default
         )  # NaN equals only as bytes
     return field
+
+
+def _has_used_default(memory: Memory, name: str) -> bool:
+    """Whether the default of a field is a constant that has been put into a state, and so may carry its changes."""
+    default = memory.schema.fields[name].node.get("default")
+    return type(default) not in ATOMS and any(key in OWNED for key in mutable_parts([default]).ids())
 
 
 def validation_input(memory: Memory, names: list[str]) -> dict[str, Any]:

@@ -14,8 +14,8 @@ from .layout import UNSET, Layout, difference, row_part
 from .objections import Objections
 from .originals import Originals, Row
 from .outdated import CURE, Outdated, Why
-from .owners import Owner
-from .reach import mutable_parts
+from .owners import OWNED, Owner
+from .reach import mutable_parts, mutables_in
 from .schema import Schema
 from .sharing import Homes, Place
 from .snapshot import Snapshot, ids_in
@@ -135,6 +135,11 @@ class Memory:
         tables = [one.table for one in self.tables.values()]
         return {id(self.instance), *map(id, tables), *ids_in(self.snapshots())}
 
+    def claim(self, snapshot: Snapshot) -> None:
+        """See `Owner.claim`. A row needs that only if the program keeps it."""
+        if self.owner is not None and (values := mutables_in(snapshot, ())):
+            self.owner.claim(values)
+
     def release(self) -> None:
         self.replaced = None
         if self.objections.known:
@@ -147,6 +152,9 @@ class Memory:
             if rows.touched or rows.deleted or source.known:
                 rows.touched.clear()
                 rows.start_from(source.keep_held())
+                for row in source.known.values():
+                    if id(row.snapshot.value) not in OWNED:
+                        self.claim(row.snapshot)
         if self.unknown.by_id:
             self.unknown.prune()
 

@@ -34,16 +34,20 @@ class Why(Enum):
 class Origin(NamedTuple):
     path: str
     why: Why
+    authors: tuple[object, ...]  # see `Outdated.authors`
+    is_source: bool = False  # see `Outdated.add_source`
 
 
 class Outdated(dict[Snapshot, Origin]):
     """The watched snapshots. No object is in two, because each would take the other for a reference of the program."""
 
-    __slots__ = ("_examined", "_ids", "_kept", "_owner", "leaving")
+    __slots__ = ("_examined", "_ids", "_kept", "_owner", "authors", "leaving")
 
     def __init__(self, owner: Owner | None) -> None:
         super().__init__()
         self._owner = owner
+        # Names the running code. Outside of transactions, only that may change what it has removed.
+        self.authors: Callable[[], tuple[object, ...]] = tuple
         self._ids: set[int] = set()  # of the watched objects
         self.leaving: list[tuple[Snapshot, str]] = []
         self._examined = 0  # so many of those were held when `trim_leaving` last ran
@@ -53,11 +57,30 @@ class Outdated(dict[Snapshot, Origin]):
         """Watch the objects of the `former` snapshots as they are now, except those that are in the state."""
         live_ids = ids_in(live)
         for snapshot, path in former:
-            ids = snapshot.ids()
-            rest = snapshot.without((ids & self._ids) | (ids & live_ids))
-            if objects := rest.objects():
-                self[rest] = Origin(path, why)
-                self._ids.update(map(id, objects))
+            self._watch(snapshot, Origin(path, why, self.authors()), live_ids)
+
+    def add_source(self, snapshot: Snapshot, path: str) -> None:
+        """The state has been copied from these objects. Others may use them too, so `drop_sources` ends the watch."""
+        ids = snapshot.ids()
+        for earlier in [one for one, origin in self.items() if origin.is_source and one.ids() <= ids]:
+            self._drop(earlier)  # the new copy has its changes
+        self._watch(snapshot, Origin(path, Why.COPIED, (), is_source=True), set())
+
+    def drop_sources(self) -> None:
+        """The transaction has ended."""
+        for snapshot in [one for one, origin in self.items() if origin.is_source]:
+            self._drop(snapshot)
+
+    def _watch(self, snapshot: Snapshot, origin: Origin, live_ids: set[int]) -> None:
+        ids = snapshot.ids()
+        rest = snapshot.without((ids & self._ids) | (ids & live_ids))
+        if objects := rest.objects():
+            self[rest] = origin
+            self._ids.update(map(id, objects))
+
+    def _drop(self, snapshot: Snapshot) -> None:
+        del self[snapshot]
+        self._ids -= snapshot.ids()
 
     def has_removed(self, value: object) -> bool:
         return any(one.value is value and origin.why is Why.REMOVED for one, origin in self.items())
@@ -91,12 +114,15 @@ class Outdated(dict[Snapshot, Origin]):
             raise Unstorable(self[snapshot].why.value).at(self[snapshot].path)
 
     def restore(self) -> None:
-        """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
         for snapshot in self.changed():
-            if self._owner is not None and not self._owner.may_take(snapshot.ids()):
-                self.accept(snapshot)
-            else:
-                snapshot.restore()
+            self.take_back(snapshot)
+
+    def take_back(self, snapshot: Snapshot) -> None:
+        """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
+        if self._owner is not None and not self._owner.may_take(snapshot.ids()):
+            self.accept(snapshot)
+        else:
+            snapshot.restore()
 
     def contest(self) -> None:
         """If what has changed belongs to another object, nobody knows who has changed it, so neither may commit."""
@@ -108,8 +134,7 @@ class Outdated(dict[Snapshot, Origin]):
         """See `Snapshot.is_held`."""
         for snapshot in list(self):
             if not snapshot.is_held(also_in) and snapshot.is_intact():
-                del self[snapshot]
-                self._ids -= snapshot.ids()
+                self._drop(snapshot)
                 disown(snapshot.objects())
 
     def trim_leaving(self, also_in: Container[int], live: Callable[[], list[Snapshot]]) -> None:

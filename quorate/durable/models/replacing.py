@@ -3,12 +3,11 @@
 import sys
 from copy import copy
 
-from .borders import ids_in_state, look_at_others, take_unsaved
+from .borders import ids_in_state, take_unsaved
 from .flattener import checked_fields
 from .memory import STATE, Memory
 from .outdated import Why
-from .owners import SHARED
-from .reach import mutable_parts, private_copy
+from .reach import mutable_parts, private_copy, rows_in_memory
 from .records import assign
 from .table import Table
 from .undo import set_mark
@@ -28,6 +27,8 @@ def replace_instance(memory: Memory, new: object) -> None:
         take_unsaved(memory)
         if not memory.outdated.has_removed(new):
             new = _copy_in(memory, new)
+        tables = (getattr(memory.instance, name, None) for name in memory.tables)
+        rows = [row for table in tables if type(table) is Table for row in rows_in_memory(table)]
         is_held = sys.getrefcount(memory.instance) > 2
         if not is_held:  # only an undo can reach it, so its tables may go
             for name in memory.tables:
@@ -37,7 +38,7 @@ def replace_instance(memory: Memory, new: object) -> None:
         memory.replaced = former if memory.replaced is None else memory.replaced
         live = ids_in_state(memory)
         memory.outdated.readmit(live)
-        snapshot = mutable_parts([former], live)
+        snapshot = mutable_parts([former, *rows], live)
         if is_held:
             snapshot.value = former
         memory.outdated.add([(snapshot, STATE)], Why.REMOVED)
@@ -45,15 +46,10 @@ def replace_instance(memory: Memory, new: object) -> None:
 
 def _copy_in(memory: Memory, given: object) -> object:
     """It keeps what is in the state already, as after `dataclasses.replace(self.state, ...)`."""
-    assert memory.owner is not None
     live = ids_in_state(memory)
     snapshot = mutable_parts([given], live)
-    look_at_others(memory)
-    tables = {id(getattr(given, name)) for name in memory.tables}
-    if not memory.owner.may_take((snapshot.ids() | tables) - live):
-        raise Unstorable(SHARED).at(STATE)
     new = private_copy(copy(given), memory.unknown, live)  # also of a frozen one, which a load assigns to
-    memory.outdated.add([(snapshot, STATE)], Why.COPIED)
+    memory.outdated.add_source(snapshot, STATE)
     for name in memory.tables:
         if type(table := getattr(new, name)) is dict and id(table) not in live:
             memory.tables.wrap(new, table)

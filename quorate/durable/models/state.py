@@ -154,7 +154,8 @@ class ModelState:
         if not (memory.homes or tables.assigned or tables.given or outdated.leaving or outdated):
             return
         with memory.lock:
-            memory.tables.end(memory.instance)  # first, so that they keep the original rows
+            memory.outdated.drop_sources()
+            memory.tables.end(memory.instance)  # early, so that they keep the original rows
             memory.homes = memory.homes | dict.fromkeys(memory.tables.take_new_ids())
             if memory.homes:
                 self._separate()
@@ -168,6 +169,16 @@ class ModelState:
                 "Keep copies instead",
             )
 
+    def close(self) -> None:
+        """The object has stopped. Free its values, which `OWNED` would keep."""
+        old = self.memory
+        UNSEEN.pop(old, None)
+        self.memory = Memory(old.schema, old.parts, old.unknown.codec, old.warn, old.owner)
+        self.outdated = self.memory.outdated
+        del old
+        if self.memory.owner is not None:
+            self.memory.owner.stop()
+
     def _separate(self) -> None:
         memory = self.memory
         homes, memory.homes = memory.homes, {}
@@ -178,6 +189,7 @@ class ModelState:
                 former.append((one.snapshot, path))
                 one.snapshot = flatten(separation.own(one.snapshot.value, (name, key)), memory.unknown)[1]
                 if isinstance(one, Field):
+                    memory.claim(one.snapshot)
                     one.draft = None
                     assign(memory.instance, memory.schema.shape, name, one.snapshot.value)
         memory.outdated.add(former, Why.COPIED, memory.snapshots())

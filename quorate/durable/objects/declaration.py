@@ -45,7 +45,10 @@ def _advice(kind: type[Any]) -> str:
         "",
         f"    class {kind.__name__}({', '.join([*bases, f'quorate.Durable[{model}]'])}{name}): ...",
         "",
-        "Give each field its type. The class then finds what it has stored under these names",
+        (
+            "This list may be incomplete: add each other name that the class has stored. Give each field a type that fits "
+            "all its stored values. The class then finds what it has stored under these names"
+        ),
     ]
     if unfit:
         lines[-1] += (
@@ -55,7 +58,7 @@ def _advice(kind: type[Any]) -> str:
 
 
 def _declarations(kind: type[Any]) -> dict[str, str]:
-    """The names of the state that the class uses, each with what its use tells about its type."""
+    """The names of the state that the class uses, each with its default. A default does not tell the stored type."""
     found: dict[str, str] = {}
     for node in _source(kind):
         if (name := _name_in(node)) is not None and found.get(name, UNKNOWN) == UNKNOWN:
@@ -89,8 +92,8 @@ def _name_in(node: ast.AST) -> str | None:
 def _by_default(node: ast.AST) -> str:
     match node:
         case ast.Call(args=[_, ast.Constant(default)]) if default is not None:
-            return f"{type(default).__name__} = {default!r}"
+            return f"Any = {default!r}"
         case ast.Call(args=[_, ast.List([])]):
-            return "list[Any] = dataclasses.field(default_factory=list)"
+            return "Any = dataclasses.field(default_factory=list)"
         case _:
             return UNKNOWN

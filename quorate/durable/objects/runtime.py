@@ -356,6 +356,8 @@ class DurableRuntime(Runtime):
         server._quorate_runtime = copy(self)
         if self.model is not None and self.description.schema is not None:
             self.cell.kernel.model_fields -= len(self.description.schema.fields)
+        if self.model is not None:
+            self.model.close()
         self.journal = self.model = None
 
     def _drop_parts(self) -> None:

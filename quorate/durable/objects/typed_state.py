@@ -25,13 +25,15 @@ from quorate.core.host.real import RealClock
 from quorate.core.scheduling.cleanup import PROGRAM
 from quorate.durable.models.borders import UNSEEN
 from quorate.durable.models.copies import detached
-from quorate.durable.models.outdated import Why
+from quorate.durable.models.outdated import Origin, Why
 from quorate.durable.models.owners import Owner
 from quorate.durable.models.records import ATOMS
 from quorate.durable.models.schema import Schema
 from quorate.durable.models.slices import early_changes, forget_early, has_many_rows
+from quorate.durable.models.snapshot import Snapshot
 from quorate.durable.models.state import ModelState
 from quorate.durable.models.undo import drop_marks, set_mark, unmark
+from quorate.durable.models.unstorable import Unstorable
 from quorate.durable.models.upgrades import AT_ONCE, plain_state, upgraded_parts
 from quorate.durable.transactions import parts
 from quorate.durable.transactions.journal import (
@@ -88,7 +90,7 @@ def _before_step() -> Callable[[], None] | None:
             RUNNING.set((owner, one := block))
     if (journal := running_journal()) is None or not isinstance(view := journal.view, ModelView):
         return None
-    checks = [None if one is None else view.watch_step(one), view.watch_removed(one)]
+    checks = [None if one is None else view.watch_step(one), view.watch_removed()]
 
     def after_step() -> None:
         for check in filter(None, checks):
@@ -97,10 +99,18 @@ def _before_step() -> Callable[[], None] | None:
     return after_step if any(checks) else None
 
 
-def _identity(journal: Journal) -> object:
-    """Equal for all starts of one object. The loop stands for a cluster without an id, or a simulated one, whose id repeats."""
+def _open_calls() -> tuple["ref[Transaction]", ...]:
+    """The unanswered reentrant calls for which the running code works."""
+    one = RUNNING.get()[1]
+    every = () if one is None else (one, *one.serves)
+    return tuple(ref(each) for each in every if each.kind is not EXCLUSIVE and each.phase is not OVER)
+
+
+def _owner(journal: Journal) -> Owner:
+    """The loop stands for a cluster without an id, or a simulated one, whose id repeats."""
     cluster_id = journal.owned.cluster_id if isinstance(journal.clock, RealClock) else b""
-    return cluster_id or ref(get_running_loop()), journal.owned.name, journal.key
+    loop = get_running_loop()
+    return Owner((journal.owned.name, journal.key), cluster_id or ref(loop), loop)
 
 
 @dataclass(slots=True, eq=False)
@@ -133,6 +143,7 @@ class ModelView:
         "_collected",
         "_commits",
         "_committed",
+        "_edited",
         "_fresh",
         "_host",
         "_machine",
@@ -141,6 +152,7 @@ class ModelView:
         "_readers",
         "_refusal",
         "_schema",
+        "_strays",
         "_thread",
         "_upgrading",
     )
@@ -149,9 +161,12 @@ class ModelView:
         self._schema = schema
         self._clock, self._codec, self._host = journal.clock, journal.codec, journal.host
         self._machine, self._committed = journal.machine, journal.committed
-        self._own = ModelState(
-            schema, journal.parts, journal.codec, journal.host.warn, Owner(_identity(journal))
+        self._own = ModelState(schema, journal.parts, journal.codec, journal.host.warn, _owner(journal))
+        self._own.outdated.authors = _open_calls
+        self._edited: set[Snapshot] | None = (
+            None  # the removed values that had changed before the running step
         )
+        self._strays: dict[ref[Transaction], Origin] = {}  # by open call: what it should not have changed
         self._readers: dict[Task[Any] | None, _Reader] = {}
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
         self._collected = False  # the next commit may change what readers see
@@ -219,18 +234,46 @@ class ModelView:
         self._own.replace(copy(new) if is_read else new)  # each commit assigns to that of a reader
         UNSEEN[self._own.memory] = self._thread
 
-    def watch_removed(self, origin: Transaction | None) -> Callable[[], None] | None:
-        """A task that works off a batch must not fail the transaction that is open meanwhile."""
-        outdated, holder = self._own.outdated, self._machine.holder
-        if not outdated or holder is None or origin is holder or holder.task is current_task():
+    def close(self) -> None:
+        self._own.close()
+
+    def watch_removed(self) -> Callable[[], None] | None:
+        if not self._own.outdated:
             return None
-        before = set(outdated.changed(Why.REMOVED))
+        outer, self._edited = self._edited, set(self._own.outdated.changed(Why.REMOVED))
 
         def after_step() -> None:
-            for snapshot in set(outdated.changed(Why.REMOVED)) - before:
-                outdated.accept(snapshot)
+            self._judge_edits()
+            self._edited = outer
 
         return after_step
+
+    def _judge_edits(self) -> None:
+        """Deal with the removed values that the running step has changed outside of transactions.
+
+        A task may work off a batch, and must not fail the transaction that is open meanwhile. But a call that changes what
+        another one has removed may take it for a part of the state, so that call fails.
+        """
+        outdated, holder = self._own.outdated, self._machine.holder
+        if self._edited is None or get_ident() != self._thread:
+            return
+        if holder is not None and (holder is RUNNING.get()[1] or holder.task is current_task()):
+            return
+        for snapshot in outdated.changed(Why.REMOVED):
+            if snapshot in self._edited:
+                continue
+            origin, calls = outdated[snapshot], _open_calls()
+            if calls and not any(call in origin.authors for call in calls):
+                self._strays[calls[0]] = origin
+                outdated.take_back(snapshot)
+            else:
+                outdated.accept(snapshot)
+
+    def _require_no_stray_edit(self) -> None:
+        self._judge_edits()
+        for call in _open_calls() if self._strays else ():
+            if (origin := self._strays.pop(call, None)) is not None:
+                raise Unstorable(origin.why.value).at(origin.path)
 
     def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
         """Between transactions, `began` notices changes."""
@@ -339,6 +382,7 @@ class ModelView:
             return changes
         if (reader := self._readers.get(current_task())) is not None:
             reader.require_unchanged(self._host)
+        self._require_no_stray_edit()
         if not self._machine.turns and self._own.changed():
             self._own.outdated.accept_edits(Why.REMOVED)
             self._own.forget()
@@ -398,6 +442,8 @@ class ModelView:
 
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
+        if self._strays:
+            self._strays.pop(ref(one), None)
         if one is self._machine.holder:
             try:
                 self._own.end()

@@ -52,7 +52,7 @@ class Work:
     savepoints: tuple["Savepoint", ...] = ()  # of the blocks that are open
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, slots=True, weakref_slot=True)
 class Transaction:
     """One message while it is handled. It may commit more than once."""
 

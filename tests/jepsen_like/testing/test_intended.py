@@ -58,14 +58,19 @@ class Worker(quorate.Durable[Work]):
         self.state.rows[1] = 1
 
     def swap_list(self):
-        self.batch, self.state.items = self.state.items, []
+        self.batch, self.state.items = list(self.state.items), []
 
     def swap_table(self):
-        self.batch, self.state.rows = self.state.rows, quorate.Table()
+        self.batch, self.state.rows = dict(self.state.rows), quorate.Table()
 
     def queue_list(self):
         batch, self.state.items = self.state.items, []
-        self.queue = [batch]
+        self.queue = [list(batch)]
+
+    def drain(self):
+        batch, self.state.items = self.state.items, []
+        while batch:
+            batch.pop()
 
     def work_off_queue(self):
         self.queue[0].reverse()
@@ -114,6 +119,7 @@ def test_an_object_exits_after_a_checkpoint(box):
         "fill swap_list work_off",
         "fill swap_table work_off",
         "fill queue_list work_off_queue",
+        "fill drain",
         "set_default",
     ],
 )

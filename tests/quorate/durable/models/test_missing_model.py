@@ -55,6 +55,7 @@ def test_the_error_shows_a_model_that_works():
     text, names = refusal_of(Scheduler), {"dataclasses": dataclasses, "quorate": quorate, "Any": Any}
     exec(dedent("\n".join(line for line in text.splitlines() if line.startswith("    "))), names)  # noqa: S102
     assert vars(names["SchedulerState"](jobs={})) == {"jobs": {}, "added": 0, "log": [], "last": None}
+    assert "added: Any = 0" in text and "may be incomplete" in text
     assert "jobs: quorate.Table[" in text and "name='scheduler'" in text and "rename 'last run'" in text
 
 

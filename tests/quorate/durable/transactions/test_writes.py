@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import sys
+import weakref
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
@@ -13,7 +14,10 @@ import pytest
 from pydantic import BaseModel, Field
 
 import quorate
+from quorate.core import Codec
 from quorate.durable.models.owners import OWNED
+from quorate.durable.models.state import ModelState
+from quorate.durable.transactions.parts import Parts
 from tests.quorate.durable.models.support import Stored, holding
 
 from .support import Bench, Purse, Refusal, Typed, on_bench
@@ -120,6 +124,7 @@ async def test_a_write_through_what_an_undo_has_removed_fails(bench, assignment,
         "new = self.state = Purse(); new.rows[1] = []",
         "old, self.state = self.state, Purse(); old.tags.append('a')",
         "old, self.state.rows = self.state.rows, {}; old[1] = []",
+        "row = self.state.rows[1] = []; self.state = Purse(); row.append(1)",
     ],
 )
 @on_bench(Typed)
@@ -301,14 +306,136 @@ def test_a_default_factory_may_return_a_constant(kind):
 
 
 @on_bench(Typed)
-async def test_an_edit_of_an_assigned_list_between_messages_stays_in_that_list(bench, caplog):
+async def test_the_source_of_a_state_is_left_alone_after_its_message(bench, reference_counts):
+    async def pay(self):
+        await asyncio.sleep(1)
+        self.state.cents += 1
+
     tags = ["a"]
     await bench.do(lambda self: setattr(self, "state", Purse(tags=tags)))
+    call = bench.do(pay)
+    await asyncio.sleep(0.5)
     tags.append("b")
+    await call
+    assert tags == ["a", "b"] and await bench.stored() == {"cents": 1, "tags": ["a"]}
+
+
+@on_bench(Typed)
+async def test_the_source_of_a_state_may_be_changed_and_assigned_again(bench, reference_counts):
+    await bench.do(doing("self.state = new = Purse(); new.cents = 4; self.state = new"))
+    assert await bench.stored() == {"cents": 4}
+
+
+@on_bench(Typed)
+async def test_a_write_to_a_stored_row_of_a_replaced_state_fails(bench, reference_counts):
+    await bench.do(doing("self.state.rows[1] = [1]"))
     with stale():
-        await bench.do(lambda _: tags.append("stray"))
-    assert tags == ["a", "b"] and "is not saved" in caplog.text
+        await bench.do(doing("row = self.state.rows[1]; self.state = deepcopy(self.state); row.append(2)"))
+    await bench.do(doing("self.state.rows[1].append(3); self.state = deepcopy(self.state)"))
+    assert await bench.stored() == {"rows": {1: [1, 3]}}
+
+
+@pytest.mark.parametrize("then_s", [None, 1])
+@pytest.mark.parametrize("replacing_s", [0, 3])
+@on_bench(Typed)
+async def test_a_reentrant_method_cannot_change_what_another_message_has_replaced(bench, then_s, replacing_s):
+    async def late(self):
+        async with quorate.transaction():
+            tags = self.state.tags
+        await asyncio.sleep(1)
+        tags.append("a")
+        if then_s:
+            await asyncio.sleep(then_s)
+
+    call = bench.do(late, how="beside")
+    await asyncio.sleep(0.5)
+    await bench.do(doing("self.state.tags = ['b']"))
+    innocent = bench.do(lambda _: asyncio.sleep(replacing_s))
+    with stale():
+        await call
+    await innocent
+    assert await bench.stored() == {"tags": ["b"]}
+
+
+@on_bench(Keeps)
+async def test_a_reentrant_method_cannot_begin_with_a_write_to_what_has_left(bench):
+    await bench.do(doing("self.state.tags = []"))
+    with stale():
+        await bench.do(doing("self.tag('a')"), how="beside")
+
+
+@pytest.mark.parametrize(
+    ("part", "put"), [("tags", "self.state.tags = cache[0]"), ("rows[1]", "self.state.rows[1] = cache[0]")]
+)
+@on_bench(Typed)
+async def test_a_loaded_value_belongs_to_its_object(bench, part, put, reference_counts):
+    cache = []
+    await bench.do(doing("self.state.tags.append('a'); self.state.rows[1] = [1]"))
+    await bench.stored()
+    await bench.do(doing(f"cache.append(self.state.{part})", cache=cache))
+    with shared():
+        await other(bench, "b").do(doing(put, cache=cache))
+
+
+@on_bench(Typed)
+async def test_a_state_may_be_copied_from_a_constant_that_others_have_misused(bench):
+    misuse = doing("self.state.tags = tags", tags=(tags := ["a"]))
+    await other(bench, "a").do(misuse)
+    with shared():
+        await other(bench, "b").do(misuse)
+    await bench.do(doing("self.state = Purse(tags=tags)", tags=tags))
     assert await bench.stored() == {"tags": ["a"]}
+
+
+def test_each_sandbox_may_use_the_same_constant():
+    tags = ["a"]
+
+    class Lobby(quorate.Durable[Purse]):
+        def reset(self):
+            self.state.tags = tags
+
+    for key in "aab":
+        with quorate.Sandbox(Lobby) as box:
+            box.entity(Lobby, key).call(Lobby.reset)
+
+
+@dataclass
+class Note:
+    lines: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Notes:
+    notes: list[Note] = field(default_factory=list)
+
+
+def test_the_values_of_a_stopped_object_are_freed():
+    notes = []
+
+    class Pad(quorate.Durable[Notes]):
+        idle_after_s = 5
+
+        def add(self):
+            self.state.notes.append(Note())
+            notes.extend(map(weakref.ref, self.state.notes))
+
+    with quorate.Sandbox(Pad) as box:
+        for _ in range(2):
+            box.entity(Pad, 1).call(Pad.add)
+            box.advance(30)
+            assert not any(note() for note in notes)
+
+
+def test_a_change_of_a_default_through_one_state_reaches_no_other():
+    default = Note(["a"])
+
+    class Page(BaseModel):
+        note: Note = default
+
+    with (first := Stored(Page)).message() as state:
+        state.note = default
+        state.note.lines.append("private")
+    assert ModelState(first.schema, Parts(), Codec(), first.warn).instance().note == Note(["a"])
 
 
 @on_bench(Typed)
