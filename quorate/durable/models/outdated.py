@@ -66,10 +66,11 @@ class Outdated(dict[Snapshot, Origin]):
             self._drop(earlier)  # the new copy has its changes
         self._watch(snapshot, Origin(path, Why.COPIED, (), is_source=True), set())
 
-    def drop_sources(self) -> None:
-        """The transaction has ended."""
+    def drop_sources(self, attributes: Callable[[], Iterable[object]]) -> None:
+        """The transaction has ended. A source stays watched if one of the object's `attributes` has a part of it, as if of the state."""
         for snapshot in [one for one, origin in self.items() if origin.is_source]:
-            self._drop(snapshot)
+            if snapshot.ids().isdisjoint(map(id, attributes())):
+                self._drop(snapshot)
 
     def _watch(self, snapshot: Snapshot, origin: Origin, live_ids: set[int]) -> None:
         ids = snapshot.ids()

@@ -320,6 +320,20 @@ async def test_the_source_of_a_state_is_left_alone_after_its_message(bench, refe
     assert tags == ["a", "b"] and await bench.stored() == {"cents": 1, "tags": ["a"]}
 
 
+@pytest.mark.parametrize(
+    ("assignment", "write"),
+    [
+        ("self.state = self.book = Purse()", "self.book.cents += 80"),
+        ("self.tags = []; self.state = Purse(tags=self.tags)", "self.tags.append('a')"),
+    ],
+)
+@on_bench(Typed)
+async def test_a_write_through_an_attribute_with_the_source_of_the_state_fails(bench, assignment, write):
+    await bench.do(doing(assignment))
+    with stale():
+        await bench.do(doing(write))
+
+
 @on_bench(Typed)
 async def test_the_source_of_a_state_may_be_changed_and_assigned_again(bench, reference_counts):
     await bench.do(doing("self.state = new = Purse(); new.cents = 4; self.state = new"))
