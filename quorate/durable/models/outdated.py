@@ -36,6 +36,7 @@ class Origin(NamedTuple):
     why: Why
     authors: tuple[object, ...]  # see `Outdated.authors`
     is_source: bool = False  # see `Outdated.add_source`
+    is_undone: bool = True  # a change is, when it has failed a transaction
 
 
 class Outdated(dict[Snapshot, Origin]):
@@ -60,17 +61,17 @@ class Outdated(dict[Snapshot, Origin]):
             self._watch(snapshot, Origin(path, why, self.authors()), live_ids)
 
     def add_source(self, snapshot: Snapshot, path: str) -> None:
-        """The state has been copied from these objects. Others may use them too, so `drop_sources` ends the watch."""
+        """The state has been copied from these objects. Others may use them too: see `release_sources`."""
         ids = snapshot.ids()
         for earlier in [one for one, origin in self.items() if origin.is_source and one.ids() <= ids]:
             self._drop(earlier)  # the new copy has its changes
         self._watch(snapshot, Origin(path, Why.COPIED, (), is_source=True), set())
 
-    def drop_sources(self, attributes: Callable[[], Iterable[object]]) -> None:
-        """The transaction has ended. A source stays watched if one of the object's `attributes` has a part of it, as if of the state."""
-        for snapshot in [one for one, origin in self.items() if origin.is_source]:
-            if snapshot.ids().isdisjoint(map(id, attributes())):
-                self._drop(snapshot)
+    def release_sources(self) -> None:
+        """The transaction has ended. A change of a source still fails a later one. It is not undone, because it may be another's."""
+        for snapshot, origin in self.items():
+            if origin.is_source:
+                self[snapshot] = origin._replace(is_undone=False)
 
     def _watch(self, snapshot: Snapshot, origin: Origin, live_ids: set[int]) -> None:
         ids = snapshot.ids()
@@ -120,7 +121,9 @@ class Outdated(dict[Snapshot, Origin]):
 
     def take_back(self, snapshot: Snapshot) -> None:
         """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
-        if self._owner is not None and not self._owner.may_take(snapshot.ids()):
+        if not self[snapshot].is_undone or (
+            self._owner is not None and not self._owner.may_take(snapshot.ids())
+        ):
             self.accept(snapshot)
         else:
             snapshot.restore()

@@ -14,7 +14,7 @@ take the changes back, and `begin` and `end` around each transaction. `loading.p
 """
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from quorate.core import Codec
@@ -144,7 +144,7 @@ class ModelState:
         memory.owner.shared_at = None
         return bool(memory.outdated) and Why.COPIED in memory.outdated.accept_edits()
 
-    def end(self, attributes: Callable[[], Iterable[object]] = tuple) -> None:
+    def end(self) -> None:
         """Make the state independent, as a load would: of the tables that were assigned, and each place of the others."""
         memory = self.memory
         UNSEEN.pop(memory, None)
@@ -154,7 +154,7 @@ class ModelState:
         if not (memory.homes or tables.assigned or tables.given or outdated.leaving or outdated):
             return
         with memory.lock:
-            memory.outdated.drop_sources(attributes)
+            memory.outdated.release_sources()
             memory.tables.end(memory.instance)  # early, so that they keep the original rows
             memory.homes = memory.homes | dict.fromkeys(memory.tables.take_new_ids())
             if memory.homes:

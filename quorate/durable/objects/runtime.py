@@ -1,7 +1,7 @@
 """The runtime of one `Durable`: it loads the state, owns all that is saved with it, and ends it."""
 
 from asyncio import Future, Lock, Task
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
 from datetime import datetime
@@ -371,9 +371,6 @@ class DurableRuntime(Runtime):
 
     def __str__(self) -> str:
         return f"{self.cell.label} {self._name!r}"
-
-    def attributes(self) -> Iterable[object]:
-        return list(getattr(self.server, "__dict__", {}).values())
 
     def alive(self) -> bool:
         return self.cell.pid.serial in self.cell.kernel.cells

@@ -446,7 +446,7 @@ class ModelView:
             self._strays.pop(ref(one), None)
         if one is self._machine.holder:
             try:
-                self._own.end(self._host.attributes)
+                self._own.end()
             except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on
                 self._host.refused(error)
             if self._own.outdated:

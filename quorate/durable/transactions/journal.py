@@ -4,7 +4,7 @@ Methods that take no transaction act on that of the running code. Tasks that a m
 """
 
 from asyncio import Future, current_task, get_running_loop, sleep
-from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
 from functools import partial
@@ -59,10 +59,6 @@ class Host(Protocol):
         """Raise if the method that has just ended must not be committed."""
 
     def alive(self) -> bool: ...
-
-    def attributes(self) -> Iterable[object]:
-        """The values of the attributes of the user's instance."""
-        ...
 
     def occupied_by(self, task: object) -> AbstractContextManager[None]:
         """Tells the search for deadlocks that its messages wait for this task."""

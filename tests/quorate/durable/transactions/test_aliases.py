@@ -46,7 +46,7 @@ async def test_both_states_of_an_assignment_stay_what_they_are(bench):
 
 
 @on_bench(Typed)
-async def test_a_constant_can_be_assigned_again_and_is_no_part_of_the_state(bench):
+async def test_a_constant_can_be_assigned_again_and_must_not_change(bench):
     start = Purse(7, rows=quorate.Table({0: []}))
 
     def spend(self):
@@ -56,7 +56,8 @@ async def test_a_constant_can_be_assigned_again_and_is_no_part_of_the_state(benc
     for _ in range(2):
         await bench.do(lambda self: setattr(self, "state", start))
         await bench.do(spend)
-    await bench.do(lambda self: setattr(start, "cents", 1))
+    with pytest.raises(quorate.RemoteError, match="Read it from self"):
+        await bench.do(lambda self: setattr(start, "cents", 1))
     assert await bench.stored() == {"cents": 6, "rows": {1: []}}
 
 

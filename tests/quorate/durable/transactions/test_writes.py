@@ -306,7 +306,7 @@ def test_a_default_factory_may_return_a_constant(kind):
 
 
 @on_bench(Typed)
-async def test_the_source_of_a_state_is_left_alone_after_its_message(bench, reference_counts):
+async def test_no_undo_takes_back_a_later_change_of_the_source_of_a_state(bench, reference_counts):
     async def pay(self):
         await asyncio.sleep(1)
         self.state.cents += 1
@@ -316,7 +316,9 @@ async def test_the_source_of_a_state_is_left_alone_after_its_message(bench, refe
     call = bench.do(pay)
     await asyncio.sleep(0.5)
     tags.append("b")
-    await call
+    with stale():  # nothing tells this change from one of `pay`
+        await call
+    await bench.do(pay)
     assert tags == ["a", "b"] and await bench.stored() == {"cents": 1, "tags": ["a"]}
 
 
@@ -325,6 +327,8 @@ async def test_the_source_of_a_state_is_left_alone_after_its_message(bench, refe
     [
         ("self.state = self.book = Purse()", "self.book.cents += 80"),
         ("self.tags = []; self.state = Purse(tags=self.tags)", "self.tags.append('a')"),
+        ("self.state = new = Purse(); self.helper = {'state': new}", "self.helper['state'].cents += 80"),
+        ("self.state = new = Purse(); self.add = new.tags.append", "self.add('a')"),
     ],
 )
 @on_bench(Typed)
