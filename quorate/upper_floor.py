@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +21,10 @@ class DurableFloor:
 
     async def load(self) -> None:
         if self.has_threads:
-            await asyncio.to_thread(lazy.load, lazy.STORED_STATE)
+            loader = ThreadPoolExecutor(1, "quorate-loader")  # the program's own executor may be full
+            loading = loader.submit(lazy.load, lazy.STORED_STATE)
+            loader.shutdown(wait=False)
+            await asyncio.wrap_future(loading)
 
     def detached(self, value: Any) -> Any:
         return detached(value)

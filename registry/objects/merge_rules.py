@@ -24,7 +24,7 @@ from quorate.core.values.message_types import (
 
 ABSENT: Any = sentinel("ABSENT")
 
-_ATOMS = frozenset({NoneType, int, str, bytes, object})
+_ATOMS = frozenset({NoneType, int, str, bytes, object, sentinel})
 
 
 class Rule(Protocol):

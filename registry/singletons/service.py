@@ -259,10 +259,12 @@ class Singletons:
 
     async def hidden_states(self) -> Hidden:
         """Count what would be empty after `accept_state_store`, because this node's state store lacks it. Changes nothing."""
+        await self._parts.storage.loaded()
         return await self._parts.storage.get().hidden_states()
 
     async def accept_state_store(self) -> None:
         """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""
+        await self._parts.storage.loaded()
         await self._parts.storage.get().accept_state_store()
 
     def partition_of(self, kind: type[Singleton[Any]], key: object) -> PartitionName:

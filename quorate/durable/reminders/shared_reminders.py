@@ -63,7 +63,7 @@ class Reminders(OwnWrites):
         self.stock.forget(self)
 
     async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> None:
-        await self.load().result()
+        self.load()  # the change follows it, and no later `cancel` comes between
         await super().set(reminder, starts=starts, timed=timed)
 
     def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:

@@ -1,5 +1,6 @@
 """Opens the `Storage` of a node when it is first needed. Until then, the store's records say whether it is."""
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -24,6 +25,7 @@ class StorageOnDemand:
         self._floor, self._parts = floor, parts
         self.made: Storage | None = None
         self._is_open = self._is_loading = False
+        self._turn, self._waiting = asyncio.Lock(), 0  # see `loaded`
 
     def open(self) -> None:
         self._is_open = True
@@ -53,9 +55,16 @@ class StorageOnDemand:
         return self.made
 
     async def loaded(self) -> None:
-        """Whoever can wait calls this before `get`."""
-        if self.made is None and self._floor is not None:
-            await self._floor.load()
+        """Whoever can wait calls this before `get`. Callers go on in the order of their calls."""
+        if self._floor is None or (self.made is not None and not self._waiting):
+            return
+        self._waiting += 1
+        try:
+            async with self._turn:
+                if self.made is None:
+                    await self._floor.load()
+        finally:
+            self._waiting -= 1
 
     def has_any(self, shard: bytes) -> bool:
         """Whether an owner of this shard may have stored anything."""

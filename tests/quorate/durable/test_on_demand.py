@@ -1,5 +1,10 @@
 """A node opens its stored state late, and misses nothing by that."""
 
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+
 import pytest
 
 import quorate
@@ -31,3 +36,38 @@ def test_the_next_owner_runs_the_first_reminder_of_a_cluster_on_time(seed):
 
     simulate(main)
     assert len(rang) == 1
+
+
+class Alarm(quorate.Singleton[None], name="alarm"):
+    @quorate.reentrant
+    async def arm(self, hours):
+        await self.set_reminder(self.ring, after_s=hours * 3600)
+
+    @quorate.reentrant
+    async def disarm(self):
+        await self.cancel_reminder(self.ring)
+
+    async def times(self):
+        return list((await self.list_reminders()).values())
+
+    def ring(self): ...
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+def test_the_first_reminders_of_a_node_keep_their_order_although_its_executor_is_full(cancels):
+    async def main():
+        loop, is_over = asyncio.get_running_loop(), threading.Event()
+        async with quorate.Node(store="memory", exports=[Alarm]) as node:
+            alarm = (await node.singleton(quorate.Name(Alarm, "a"))).within(60)
+            loop.set_default_executor(ThreadPoolExecutor(1))
+            loop.run_in_executor(None, is_over.wait)
+            try:
+                calls = [alarm.call(Alarm.arm, hours) for hours in (1, 2, 3, 4)]
+                await asyncio.gather(*calls, *[alarm.call(Alarm.disarm) for _ in range(cancels)])
+            finally:
+                is_over.set()
+            return [
+                round((at - datetime.now(UTC)) / timedelta(hours=1)) for at in await alarm.call(Alarm.times)
+            ]
+
+    assert asyncio.run(main()) == ([] if cancels else [4])
