@@ -22,8 +22,9 @@ def runs(pair, key):
 
 
 def listed(pair):
-    site = pair.sim.node(pair.stage.owner(pair.a)).singletons.lowlevel.site
-    return [(one["state"], one["args"]) for one in failing_here(site.node, site.post, None, True)["messages"]]
+    node = pair.sim.node(pair.stage.owner(pair.a))
+    failing = failing_here(node, node_storage(node.singletons).post, None, True)
+    return [(one["state"], one["args"]) for one in failing["messages"]]
 
 
 async def stored(pair, one):
