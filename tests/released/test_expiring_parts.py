@@ -37,7 +37,7 @@ def test_an_expired_reply_and_its_hint_keep_their_formats():
 @pytest.mark.long
 def test_the_replaced_values_keep_their_format():
     async def main():
-        async with order(False, database := Database()) as (_, _, read_by):
+        async with order(database := Database()) as (_, _, read_by):
             await read_by(1, double)
             [parts] = [parts for parts in database.parts.values() if b"price" in parts]
             assert parts[b"\0former1"][11:] == FORMER[11:]  # after the time

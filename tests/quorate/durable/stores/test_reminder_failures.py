@@ -32,10 +32,10 @@ class Timer(Singleton[None], name="timer"):
 
     async def statuses(self) -> list[tuple[str, int, str | None]]:
         runtime = self._quorate_runtime
-        if (in_state := runtime.state_reminders()) is not None:
-            found = statuses_of(await in_state.all())
+        if isinstance(self, quorate.Durable):
+            found = statuses_of(await runtime.state_reminders().all())
         else:
-            found = await runtime.own_writes().statuses(runtime.host().key)
+            found = await (await runtime.host().storage()).reminders().statuses(runtime.host().key)
         return [(one.state, one.attempts, one.error) for one in found]
 
     async def pending(self) -> list[str]:
