@@ -8,6 +8,7 @@ import quorate
 from quorate.consensus import Store
 from quorate.core import ProcessNode, Ref, timeout
 from quorate.core.runtime.timers import REPRIEVE_S
+from quorate.registry.description import description_of
 from quorate.registry.errors import SingletonError
 from quorate.registry.grace import end_grace
 from quorate.registry.names.registration import Name
@@ -69,6 +70,8 @@ class SingletonsLowLevel:
                 check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
+            if description_of(kind).durable:
+                self.storage.get()
             if self._only_calls or self._host.site.skips(kind):
                 continue
             if function := blocking_function(kind):

@@ -125,6 +125,9 @@ def test_a_renamed_type_is_refused_until_formerly_names_it():
         stage.subjects = version("shop", "New")
         await stage.deploy("stopped")
         for one in stage.subjects:
+            if issubclass(one.cls, quorate.Durable):  # a model stores no names of types
+                assert await stage.call(one, "read") == ["old"]
+                continue
             with pytest.raises(quorate.QuorateError, match=r"formerly=\[.{1,3}shop\."):
                 await stage.call(one, "read")
         for worker in (FIRST, SECOND):

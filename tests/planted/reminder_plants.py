@@ -49,6 +49,10 @@ def an_entity_is_started_for_its_reminder(released=False):
 
         async def set(self):
             await self.set_reminder(self.ring, after_s=12 if released else 2)
+            await self.set_reminder(self.earlier, after_s=0)
+
+        def earlier(self):
+            """After it, the object works out its next time."""
 
         def ring(self):
             rung.append(self.name)
@@ -56,6 +60,7 @@ def an_entity_is_started_for_its_reminder(released=False):
     async def main():
         async with cluster(Alarm, states=Database()) as sim:
             await (await find(sim, Alarm, entity=True)).call(Alarm.set)
+            await sim.run_for(0.3)
             await (sim.run_for(13) if released else kill_owner(sim))
 
     rung = []

@@ -155,8 +155,9 @@ def test_a_stall_piles_up_no_connections(server, query, limit, monkeypatch):
     counts, seen = [], set()
 
     def has_reconnected_often():
-        clients = {one["id"] for one in server.admin.client_list()}
-        counts.append(len(clients) - 1)
+        # The server may accept a connection before it has noticed the end of the one that it replaces.
+        clients, later = ({one["id"] for one in server.admin.client_list()} for _ in range(2))
+        counts.append(len(clients & later) - 1)
         seen.update(clients)
         return len(seen) > 3 * limit
 

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate import Singleton
+from quorate import Durable, Singleton
 from quorate.core import pack, unpack
 from quorate.durable.reminders.reminder import (
     ATTEMPTS,
@@ -32,7 +32,7 @@ class Timer(Singleton[None], name="timer"):
 
     async def statuses(self) -> list[tuple[str, int, str | None]]:
         runtime = self._quorate_runtime
-        if isinstance(self, quorate.Durable):
+        if isinstance(self, Durable):
             found = statuses_of(await runtime.state_reminders().all())
         else:
             found = await (await runtime.host().storage()).reminders().statuses(runtime.host().key)
