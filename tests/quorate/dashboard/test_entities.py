@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 
 @dataclass
 class ChatState:
-    last: str | None = None
+    last: str | int | None = None
 
 
 class Chat(Durable[ChatState], name="Chat"):
