@@ -35,7 +35,7 @@ def _copy(value: Any, above: dict[int, Any]) -> Any:
         members = [_copy(one, above) for one in value]
         return value if all(map(is_, members, value, strict=False)) else tuple.__new__(kind, members)
     if kind is frozendict:
-        return frozendict({key: _copy(one, above) for key, one in value.items()})
+        return frozendict({key: _copy(one, above) for key, one in value.items()})  # pyright: ignore[reportCallIssue]  # its stubs lack this class
     if isinstance(value, Enum):
         return value
     if id(value) in above:

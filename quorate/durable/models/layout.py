@@ -179,7 +179,7 @@ class Layout:
             name, plain = self.decode(data)[:2]
             return plain[0] if name in ("collections.deque", "collections.defaultdict") else plain
         try:
-            value = self._codec.decode(packb(ExtType(code, data)), limited=False)
+            value = self._codec.decode(packb(ExtType(code, data)), limited=False)  # pyright: ignore[reportArgumentType]  # `packb` returns bytes
         except DecodeError:
             if code not in (Code.ENUM, Code.REGISTERED):
                 raise

@@ -38,7 +38,7 @@ class Shape:
 
 
 # mypy takes a class for unhashable if its instances are.
-_remembered: Callable[..., Callable[[Any], Shape | None]] = lru_cache(maxsize=4096)
+_remembered: Callable[..., Callable[[Any], Shape | None]] = lru_cache(maxsize=4096)  # pyright: ignore[reportAssignmentType]  # it is a decorator
 
 
 @_remembered

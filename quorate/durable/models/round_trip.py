@@ -72,7 +72,7 @@ class RoundTrip:
             if shape:
                 assign(value, shape, at, one)
             else:
-                value[at] = one
+                value[at] = one  # pyright: ignore[reportIndexIssue]  # only mutable values are mended
         return value
 
     def _frozendict(self, value: Any, loaded: Any) -> Any:
@@ -87,7 +87,7 @@ class RoundTrip:
         if not mend and not _has_other_keys(value, loaded):
             return value
         self.replacements += 1
-        return frozendict({key: mend.get(key, value[key]) for key in loaded})
+        return frozendict({key: mend.get(key, value[key]) for key in loaded})  # pyright: ignore[reportCallIssue]  # its stubs lack this class
 
     def _fields(self, value: Any, loaded: Any, shape: Shape) -> list[tuple[Any, Any]]:
         if shape.is_model:

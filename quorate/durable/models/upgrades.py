@@ -99,7 +99,7 @@ class _Upgrade:
                 if is_table:
                     self._validate(field, key, plain, where)
         if not is_table and name in self._parts.rows(ORDERS):
-            self._put(row_part(ORDERS, name), packb(keys))
+            self._put(row_part(ORDERS, name), packb(keys))  # pyright: ignore[reportArgumentType]  # `packb` returns bytes
 
     def _plain(self, value: object, path: str) -> Any:
         try:

@@ -49,7 +49,7 @@ def on_refused(method: F) -> F:
     except TypeError:
         raise TypeError(f"{method.__qualname__} must take (self, refused: quorate.Refused)") from None
     method.__dict__["_quorate_on_refused"] = True
-    return method
+    return method  # pyright: ignore[reportReturnType]  # the check has narrowed it
 
 
 def require_readable_errors(exports: Exports, method: Any) -> None:

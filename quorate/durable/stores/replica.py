@@ -299,7 +299,7 @@ def check_file(path: Path, cluster: bytes, floor: int) -> None:
     try:
         with closing(_read_only(path)) as database:
             if _is_first_format(database):
-                mark = Mark(*database.execute("SELECT * FROM mark").fetchone() or [b""])
+                mark = Mark(*database.execute("SELECT * FROM mark").fetchone() or [b""])  # pyright: ignore[reportArgumentType]  # the other fields have defaults
                 _check_structure(database)
                 _check_types(database)
             else:

@@ -156,8 +156,9 @@ class UpperFloor(Protocol):
     async def load(self) -> None:
         """Import that code, without holding up the event loop."""
 
-    def storage(self, parts: Any) -> Storage:
-        """`parts` are those of `Singletons`."""
+    @property
+    def storage(self) -> Callable[[Any], Storage]:
+        """Makes it from the `Parts` of `Singletons`."""
         ...
 
     def detached(self, value: Any) -> Any:
