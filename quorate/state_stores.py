@@ -24,7 +24,7 @@ from quorate.core.values.saved_text import setting
 from quorate.durable import StateStore
 from quorate.durable.stores.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
 from quorate.durable.stores.redis_url import is_redis_url
-from quorate.durable.stores.tables import begins_with_tables, tables_of
+from quorate.durable.stores.tables import begins_with_tables
 
 if TYPE_CHECKING:
     from quorate.durable.stores.voters import VoterStates
@@ -37,8 +37,6 @@ class StateStores:
 
     def __init__(self, settings: NodeConfig, store: Store, on_voters: "Callable[[], VoterStates]") -> None:
         self._settings, self._store, self._on_voters = settings, store, on_voters
-        if settings.states is None:
-            tables_of(settings.setup.database)  # loads their code now, and not while the node serves
 
     def address(self) -> str:
         states = self._settings.states

@@ -68,8 +68,8 @@ class TransactionGate:
             )
         work = journal.machine.unsaved.get(one)
         if work is not None and any(
-            type(held) is _Held and _receiver(held.to) == _receiver(to)
-            for held in work.effects  # pyright: ignore[reportFunctionMemberAccess]  # it is a `_Held`
+            type(held) is _Held and _receiver(held.to) == _receiver(to)  # pyright: ignore[reportFunctionMemberAccess]  # it is a `_Held`
+            for held in work.effects
         ):
             raise RuntimeError(
                 f"{journal.host} cannot call {name}, because that would overtake its cast to {to!r}, which leaves after the "
