@@ -1,5 +1,7 @@
 """The parts of a state that expire keep their formats."""
 
+from dataclasses import dataclass
+
 import pytest
 
 from quorate.durable.objects.kept_replies import expire_stored
@@ -36,12 +38,16 @@ def test_an_expired_reply_and_its_hint_keep_their_formats():
 
 @pytest.mark.long
 def test_the_replaced_values_keep_their_format():
+    @dataclass
+    class Price:
+        price: int = 0
+
     async def main():
-        async with order(database := Database()) as (_, _, read_by):
+        async with order(database := Database(), model=Price) as (_, _, read_by):
             await read_by(1, double)
             [parts] = [parts for parts in database.parts.values() if b"price" in parts]
             assert parts[b"\0former1"][11:] == FORMER[11:]  # after the time
             parts[b"\0former1"] = FORMER
-            assert await read_by(0) == [2, 0, 0]
+            assert await read_by(0) == [2]
 
     simulate(main)

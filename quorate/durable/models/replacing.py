@@ -3,10 +3,11 @@
 import sys
 from copy import copy
 
-from .borders import ids_in_state, take_unsaved
+from .borders import ids_in_state, look_at_others, take_unsaved
 from .flattener import checked_fields
 from .memory import STATE, Memory
 from .outdated import Why
+from .owners import SHARED
 from .reach import mutable_parts, private_copy, rows_in_memory
 from .records import assign
 from .table import Table
@@ -46,8 +47,13 @@ def replace_instance(memory: Memory, new: object) -> None:
 
 def _copy_in(memory: Memory, given: object) -> object:
     """It keeps what is in the state already, as after `dataclasses.replace(self.state, ...)`."""
+    assert memory.owner is not None
     live = ids_in_state(memory)
     snapshot = mutable_parts([given], live)
+    look_at_others(memory)
+    tables = {id(getattr(given, name)) for name in memory.tables}
+    if not memory.owner.may_take((snapshot.ids() | tables) - live):  # it may have another object's changes
+        raise Unstorable(SHARED).at(STATE)
     new = private_copy(copy(given), memory.unknown, live)  # also of a frozen one, which a load assigns to
     memory.outdated.add_source(snapshot, STATE)
     for name in memory.tables:

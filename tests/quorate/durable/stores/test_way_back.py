@@ -25,8 +25,8 @@ class Sums:
     paid: int = 0
 
 
-def release(version, upgrade=None, **attributes):
-    class Order(quorate.Durable[Sums]):
+def release(version, upgrade=None, model=Sums, **attributes):
+    class Order(quorate.Durable[model]):
         state_version = version
         idle_after_s = 1
         roll_back_before = "2023-11-14T22:23:00Z"  # nearly ten minutes after the start of a simulation
@@ -58,14 +58,14 @@ def double(self, old):
 
 
 @asynccontextmanager
-async def order(database, price=2):
+async def order(database, price=2, model=Sums):
     """Yields the simulation, an entity of version 0, and a function that deploys a release and reads."""
-    async with cluster(old := release(0), states=database) as sim:
+    async with cluster(old := release(0, model=model), states=database) as sim:
         ref = await find(sim, old, entity=True)
         await ref.call(old.put, price=price)
 
         async def read_by(*args, **attributes):
-            await deploy(sim, exports=[release(*args, **attributes)])
+            await deploy(sim, exports=[release(*args, model=model, **attributes)])
             return await ref.call(old.read)
 
         yield sim, ref, read_by

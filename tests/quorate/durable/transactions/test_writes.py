@@ -396,13 +396,13 @@ async def test_a_loaded_value_belongs_to_its_object(bench, part, put, reference_
 
 
 @on_bench(Typed)
-async def test_a_state_may_be_copied_from_a_constant_that_others_have_misused(bench):
+async def test_no_state_is_copied_from_a_constant_that_another_object_may_have_changed(bench):
     misuse = doing("self.state.tags = tags", tags=(tags := ["a"]))
     await other(bench, "a").do(misuse)
     with shared():
         await other(bench, "b").do(misuse)
-    await bench.do(doing("self.state = Purse(tags=tags)", tags=tags))
-    assert await bench.stored() == {"tags": ["a"]}
+    with pytest.raises(quorate.RemoteError, match="two objects"):
+        await bench.do(doing("self.state = Purse(tags=tags)", tags=tags))
 
 
 def test_each_sandbox_may_use_the_same_constant():
