@@ -12,17 +12,22 @@ such as `NoQuorum` counts as proof that the whole operation had none.
 """
 
 import asyncio
+import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol
 
+from quorate.core import ConfigError
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation, Stream
 from quorate.jepsen_like.workloads import Outcome
+from quorate.jepsen_like.workloads.connections import ConnectedClient, Connection, Dialer
+from quorate.node import Node
 
 from .outcomes import Explain, explain_error, outcome_of
 
 Operation = Callable[..., Awaitable[Any]]
+Handler = Callable[[Node, Connection], Awaitable[object]]
 
 RETRY_S = 0.1
 
@@ -124,6 +129,7 @@ class Clients(BaseClients):
         self._until_s = until_s
         self._explain = explain
         self._is_deploying = is_deploying
+        self._dialer = Dialer(sim.names, sim.ready, sim.clock, sim.tape.stream("connections"))
 
     async def repeat(
         self, step: Callable[[], Awaitable[object]], *, count: int = 3, every_s: float = 0.5
@@ -134,7 +140,7 @@ class Clients(BaseClients):
         """
 
         async def loop() -> None:
-            while self._sim.now < self._until_s or self._is_deploying():
+            while self._goes_on():
                 await step()
                 await self._sim.run_for(self.random.uniform(0.0, 2.0 * every_s))
 
@@ -144,6 +150,50 @@ class Clients(BaseClients):
         finally:
             for task in tasks:
                 task.cancel()
+
+    def connect(
+        self, handler: Handler, key: str, *, on: str | None = None, drop_every_s: float | None = 10.0
+    ) -> ConnectedClient:
+        """Start a client that stays connected until the test ends. It first dials the node `on`, or any that is up.
+
+        For each connection, `await handler(node, connection)` runs in the node's process. The connection closes when the
+        handler ends or the node dies, and the client then dials again within a second. An error of the cluster only ends
+        the handler. Any other fails the test. `key` names the client.
+
+        For as long as `repeat` would run, the client also drops its connection and dials elsewhere, every `drop_every_s`
+        seconds on average, or never if that is None. It leaves half of those connections half open.
+        """
+        if not callable(handler):
+            if inspect.iscoroutine(handler):
+                handler.close()
+            raise ConfigError(f"connect takes an `async def handler(node, connection)`, not {handler!r:.80}")
+        if drop_every_s is not None and not drop_every_s > 0:
+            raise ConfigError(f"drop_every_s must be positive, or None for never, not {drop_every_s!r}")
+
+        async def serve(connection: Connection) -> None:
+            about = {"number": connection.number, "node": connection.node}
+            self._history.note(self._sim.now, "connections", "dial", key, about)
+            await self._run(connection.node, handler, (connection,))
+
+        client = ConnectedClient(self._dialer, serve, key, on)
+        if drop_every_s is not None:
+            self._dialer.start(self._drop_at_times(client, drop_every_s))
+        return client
+
+    def close(self) -> None:
+        """End the clients of `connect`, as `sim_test` does after the test. Raises the first unexplained error of a handler."""
+        self._dialer.close()
+
+    async def _drop_at_times(self, client: ConnectedClient, every_s: float) -> None:
+        random = self._dialer.random
+        while True:
+            await self._sim.run_for(random.uniform(0.0, 2.0 * every_s))
+            if not self._goes_on():
+                return
+            client.reconnect(half_open=random.chance(0.5))
+
+    def _goes_on(self) -> bool:
+        return self._sim.now < self._until_s or self._is_deploying()
 
     async def _run(self, name: str, operation: Operation, args: tuple[Any, ...]) -> Outcome:
         node = self._sim.node(name)

@@ -172,6 +172,7 @@ class _TestBody(Body):
             self.warnings = tuple(
                 f"the singleton {one.name!r}: {one.error}" for _, one in statuses(sim) if one.error
             )
+            clients.close()  # the error of a handler is the likely cause of the body's, so it replaces that
 
     def fails_by(self, error: BaseException) -> bool:
         return isinstance(error, self._scenario.failures)

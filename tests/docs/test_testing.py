@@ -84,6 +84,7 @@ def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
         wrong = re.findall(r"assert \d+ == 500", found)[0]
         assert wrong in reader.type("--quorate-seed")
         reader.look("sed", lambda _: True)
+        assert "1 passed" in reader.type("test_gateway.py")
 
     with reading(HARNESS, tmp_path) as reader:
         reader.look("test_calm.py", lambda _: True)
