@@ -85,6 +85,8 @@ class Changes(Generic[T]):
             self._steps += 1
             if self._steps % SLICE == 0:
                 await asyncio.sleep(0)
+            elif (notice := self._notice(caught_up=False)) is not None:
+                return notice
             elif (state := next(self._compared, None) or self._next_queued()) is not None:
                 if (change := self._change(*state)) is not None:
                     return change
@@ -96,6 +98,8 @@ class Changes(Generic[T]):
                 except StoreStopped:
                     self.close()
             elif not self._queue:
+                if (notice := self._notice(caught_up=True)) is not None:
+                    return notice
                 self._news.clear()
                 await self._news.wait()
         raise StopAsyncIteration
@@ -113,12 +117,20 @@ class Changes(Generic[T]):
         self._queue.clear()
         self._news.set()
 
+    def wake(self) -> None:
+        """For the source: there may be something for `_notice`."""
+        self._news.set()
+
     def close(self) -> None:
         """End the iteration."""
         if self._entered and not self._closed:
             self._closed = True
             self._watchers.remove(self)
             self._news.set()
+
+    def _notice(self, caught_up: bool) -> Change[T] | None:
+        """For subclasses: what to report before the next change. `caught_up`: all that is known was reported."""
+        return None
 
     async def _take_snapshot(self) -> None:
         gaps = self._gaps

@@ -125,11 +125,13 @@ class Fanout:
             receiver.copy, group.has_objects = partial(detached, self._kernel), True
         known = group.by_serial.setdefault(receiver.cell.pid.serial, receiver)
         known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
+        known.method = receiver.method or known.method
         group.receivers = ()
 
-    def cast_to(self, key: bytes, member: Pid, method: str) -> None:
-        """Cast a member's messages to this method from now on."""
-        self._groups[key].by_serial[member.serial].method = method
+    def method_of(self, key: bytes, member: Pid) -> str:
+        """The method to which a member's messages are cast, or ""."""
+        receiver = self._groups[key].by_serial.get(member.serial) if key in self._groups else None
+        return "" if receiver is None else receiver.method
 
     def publish(self, key: bytes, message: object, exclude: Pid | None) -> int:
         """See `Groups.publish`."""
@@ -289,7 +291,7 @@ class Fanout:
 
     def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
         for row in rows if origin is self._replicator.own else ():
-            if not origin.has(row):
+            if row.pid.serial not in origin.groups.get(row.key, ()):
                 group = self._groups[row.key]
                 group.by_serial.pop(row.pid.serial).left = True
                 group.receivers = ()

@@ -10,6 +10,7 @@ The owner remembers a bounded number of removals. A copy that is further behind 
 """
 
 from bisect import bisect_right
+from collections.abc import Iterable
 from dataclasses import field
 from typing import Any, NamedTuple
 
@@ -18,6 +19,7 @@ from quorate.core import DecodeError, Pid, pack, record, unpack
 PAGE_BYTES = 32 * 1024  # of the rows in a page: about a thousand, which take two milliseconds
 PAGE_STEPS = 4000  # removals, or revisions, that are examined for one page
 KEPT_REMOVALS = 10_000  # at least; and twice as many as there are rows
+CELLS = 2**16  # see `picking.py`
 _ROW_BYTES = 20  # on the wire, without key and metadata
 
 RowId = tuple[str, int, int]  # node, creation, `Row.id`
@@ -29,6 +31,8 @@ class Row:
 
     `id`, `version` and `revision` are the revisions of its node at which the row was added, got this (encoded) metadata, and
     last changed at all. `beats` are the rows that have lost a conflict against it.
+
+    A member that is tied to a claim has that claim's (encoded) `name`. Of two rows for one name, the later has the higher `rank`.
     """
 
     key: bytes
@@ -39,6 +43,8 @@ class Row:
     metadata: bytes = field(compare=False)
     generation: int = field(compare=False)
     beats: tuple[RowId, ...] = field(compare=False)
+    name: bytes = field(default=b"", compare=False)
+    rank: int = field(default=0, compare=False)
 
     @property
     def full_id(self) -> RowId:
@@ -73,6 +79,29 @@ class Page(NamedTuple):
         return self.cursor == self.end
 
 
+class Index:
+    """The serials of one node's members of one group, by position and by cell."""
+
+    def __init__(self, serials: Iterable[int]) -> None:
+        self.serials: list[int] = []
+        self.cells: dict[int, tuple[int, ...]] = {}
+        self._positions: dict[int, int] = {}
+        for serial in serials:
+            self.add(serial)
+
+    def add(self, serial: int) -> None:
+        self._positions[serial] = len(self.serials)
+        self.serials.append(serial)
+        self.cells[serial % CELLS] = (*self.cells.get(serial % CELLS, ()), serial)
+
+    def remove(self, serial: int) -> None:
+        position, last = self._positions.pop(serial), self.serials.pop()
+        if last != serial:
+            self.serials[position], self._positions[last] = last, position
+        if others := tuple(other for other in self.cells.pop(serial % CELLS) if other != serial):
+            self.cells[serial % CELLS] = others
+
+
 class Rows:
     """The rows of one start of a node. A group without members has no entry."""
 
@@ -81,6 +110,14 @@ class Rows:
         self.creation = creation
         self.names: dict[bytes, Row] = {}
         self.groups: dict[bytes, dict[int, Row]] = {}  # by the serials of the members
+        self.tied: dict[bytes, dict[bytes, tuple[Row, ...]]] = {}  # those of them that have a name, by that
+        self._indexes: dict[bytes, Index] = {}
+
+    def index_of(self, key: bytes) -> Index:
+        """The index of a group. It is kept from the first call on, while the group has members."""
+        if key not in self._indexes:
+            self._indexes[key] = Index(self.groups[key])
+        return self._indexes[key]
 
     def has(self, row: Row) -> bool:
         """Whether this row is present, perhaps in a later version."""
@@ -96,8 +133,16 @@ class Rows:
     def _index(self, row: Row) -> None:
         if row.generation:
             self.names[row.key] = row
-        else:
-            self.groups.setdefault(row.key, {})[row.pid.serial] = row
+            return
+        members, serial = self.groups.setdefault(row.key, {}), row.pid.serial
+        if serial in members:
+            self._untie(members[serial])
+        elif row.key in self._indexes:
+            self._indexes[row.key].add(serial)
+        members[serial] = row
+        if row.name:
+            tied = self.tied.setdefault(row.key, {})
+            tied[row.name] = (*tied.get(row.name, ()), row)
 
     def _unindex(self, row: Row) -> None:
         if not self.has(row):
@@ -106,9 +151,21 @@ class Rows:
             del self.names[row.key]
             return
         members = self.groups[row.key]
-        del members[row.pid.serial]
+        self._untie(members.pop(row.pid.serial))
         if not members:
             del self.groups[row.key]
+            self._indexes.pop(row.key, None)
+        elif row.key in self._indexes:
+            self._indexes[row.key].remove(row.pid.serial)
+
+    def _untie(self, row: Row) -> None:
+        if not row.name:
+            return
+        tied = self.tied[row.key]
+        if len(rows := tied.pop(row.name)) > 1:
+            tied[row.name] = tuple(other for other in rows if other is not row)
+        elif not tied:
+            del self.tied[row.key]
 
 
 class OwnRows(Rows):
@@ -132,10 +189,18 @@ class OwnRows(Rows):
         """The number of rows. Those that have changed count twice."""
         return len(self._by_revision)
 
-    def add(self, key: bytes, pid: Pid, metadata: bytes = b"", generation: int = 0) -> Row:
+    def add(
+        self,
+        key: bytes,
+        pid: Pid,
+        metadata: bytes = b"",
+        generation: int = 0,
+        name: bytes = b"",
+        rank: int = 0,
+    ) -> Row:
         """Add a row. There must be none for this name, or for this member of the group."""
         revision = self._revision + 1
-        return self._append(Row(key, pid, revision, revision, revision, metadata, generation, ()))
+        return self._append(Row(key, pid, revision, revision, revision, metadata, generation, (), name, rank))
 
     def update(
         self, row: Row, *, metadata: bytes | None = None, beats: tuple[RowId, ...] | None = None
@@ -146,7 +211,20 @@ class OwnRows(Rows):
         revision = self._revision + 1
         version, metadata = (row.version, row.metadata) if metadata is None else (revision, metadata)
         beats = row.beats if beats is None else beats
-        return self._append(Row(row.key, row.pid, row.id, version, revision, metadata, row.generation, beats))
+        return self._append(
+            Row(
+                row.key,
+                row.pid,
+                row.id,
+                version,
+                revision,
+                metadata,
+                row.generation,
+                beats,
+                row.name,
+                row.rank,
+            )
+        )
 
     def remove(self, row: Row) -> None:
         """Remove a present row."""
@@ -178,6 +256,7 @@ class OwnRows(Rows):
                 if row is not None and (revision == row.id or row.id <= after.revision):  # once in a page
                     rows.append(row)
                     size_bytes -= _ROW_BYTES * (1 + len(row.beats)) + len(row.key) + len(row.metadata)
+                    size_bytes -= len(row.name)
                     if size_bytes <= 0:
                         break
             if not self._revisions or revision >= self._revisions[-1]:
@@ -246,6 +325,7 @@ def encode_page(page: Page) -> bytes:
             row.generation,
             row.beats,
         )
+        + ((row.name, row.rank) if row.name or row.rank else ())
         for row in page.rows
     ]
     return pack([*page.cursor, page.end.revision, page.end.removals, page.first, page.removed, rows])
@@ -274,12 +354,22 @@ def decode_page(node: str, data: object) -> Page:
 def _decode_row(node: str, creation: int, fields: Any) -> Row:
     if type(fields) is tuple and len(fields) >= 7:
         key, serial, number, later, metadata, generation, beats = fields[:7]
+        name, rank = fields[7:9] if len(fields) >= 9 else (b"", 0)
         if (
-            type(key) is type(metadata) is bytes
-            and type(serial) is type(number) is type(later) is type(generation) is int
+            type(key) is type(metadata) is type(name) is bytes
+            and type(serial) is type(number) is type(later) is type(generation) is type(rank) is int
             and type(beats) is tuple
         ):
             return Row(
-                key, Pid(node, creation, serial), number, number + later, 0, metadata, generation, beats
+                key,
+                Pid(node, creation, serial),
+                number,
+                number + later,
+                0,
+                metadata,
+                generation,
+                beats,
+                name,
+                rank,
             )
     raise DecodeError("invalid row in a page of groups")

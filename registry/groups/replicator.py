@@ -115,6 +115,7 @@ class Replicator:
         self._answer_due = False
         self._backlog = Backlog(self._clock, SLICE)
         self._members: Watch | None = None  # set from the first use on
+        self._member_names: set[str] = set()  # of the other members, from then on
         self._links = node.on_nodes(self._link_changed)
         self._kernel.exit_hooks.append((self._processes, self._process_down))
         self._kernel.services[CHANGES] = self._serve_changes
@@ -127,6 +128,16 @@ class Replicator:
             self._follow_members(self._store.peek_range(MEMBERS).value)
             for name in (*self._node.nodes(), *self._contacts):
                 self._follow(name)
+
+    def is_complete(self) -> bool:
+        """Whether this node knows the members of the cluster, and sees the rows of each.
+
+        It knows them while it has a lease, and its copy of the store is younger than what is left of that. So a copy from before
+        a cut does not count with the lease after it.
+        """
+        if self._copies.closed or self._store.age_s() >= self._store.session.valid_for_s():
+            return False
+        return all(name in self._peers and self._peers[name].visible for name in self._member_names)
 
     def copies(self) -> list[Copy]:
         """All copies, also the hidden ones."""
@@ -173,10 +184,33 @@ class Replicator:
         except DecodeError as error:
             return error
 
-    def add(self, key: bytes, pid: Pid, metadata: bytes, generation: int = 0) -> None:
-        """Add a row for a live process of this node. It is removed when the process exits."""
-        row = self.own.add(key, pid, metadata, generation)
-        self._processes.setdefault(pid.serial, {})[row.id] = row
+    def own_row(self, key: bytes, pid: Pid) -> Row | None:
+        """The row of a member of a group."""
+        row = self.own.groups.get(key, {}).get(pid.serial)
+        return row if row is not None and row.pid == pid else None
+
+    def add(
+        self,
+        key: bytes,
+        pid: Pid,
+        metadata: bytes,
+        generation: int = 0,
+        *,
+        name: bytes = b"",
+        rank: int = 0,
+        instead_of: Row | None = None,
+    ) -> None:
+        """Add a row for a live process of this node. It is removed when the process exits.
+
+        `instead_of` is a row of the same member, which stays in the group without a gap.
+        """
+        rows = self._processes.setdefault(pid.serial, {})
+        if instead_of is not None:
+            self.own.remove(rows.pop(instead_of.id))
+        row = self.own.add(key, pid, metadata, generation, name, rank)
+        rows[row.id] = row
+        if instead_of is not None:
+            self._own_changed(instead_of)
         self._own_changed(row)
 
     def update(
@@ -252,6 +286,7 @@ class Replicator:
         for event in events:
             peer = self._peers.get(name := _name_in(event.key))
             if event.now is None:
+                self._member_names.discard(name)
                 if peer is not None and peer.far:
                     self.far.ask(peer)  # it may have lost only its session
             elif peer is None or event.before is None or event.before.session != event.now.session:
@@ -264,6 +299,8 @@ class Replicator:
             name, member = _name_in(item.key), None
             with suppress(DecodeError):
                 member = decode_member(self._kernel.codec, item) if self._on_ring else None
+            if name != self._node.name and self.is_member(name):
+                self._member_names.add(name)
             peer = self._peers.get(name)
             if member is None or not member.passes_on:
                 self._follow(name, on_ring=False)

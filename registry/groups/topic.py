@@ -1,4 +1,4 @@
-"""Typed groups, and their subscribers in plain asyncio code."""
+"""Groups with typed messages, and their subscribers in plain asyncio code."""
 
 import asyncio
 from collections import deque
@@ -34,13 +34,18 @@ class Topic(Generic[T]):
 
     def accepts(self, message: object) -> bool:
         """Whether a message is of this topic's kind. The members of a `list[int]` and the like are not checked."""
-        kind: Any = get_origin(self.kind) if isinstance(self.kind, GenericAlias) else self.kind
-        if kind is float:
-            kind = int | float  # as for type checkers
-        try:
-            return isinstance(message, kind)
-        except TypeError:  # `Any`, a `TypedDict` or a protocol
-            return True
+        return is_of_kind(message, self.kind)
+
+
+def is_of_kind(value: object, kind: Any) -> bool:
+    """Whether a value has a type, as far as `isinstance` can tell."""
+    kind = get_origin(kind) if isinstance(kind, GenericAlias) else kind
+    if kind is float:
+        kind = int | float  # as for type checkers
+    try:
+        return isinstance(value, kind)
+    except TypeError:  # `Any`, a `TypedDict` or a protocol
+        return True
 
 
 class Subscriber(Generic[T]):
