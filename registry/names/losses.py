@@ -28,7 +28,7 @@ class Losses:
         self._names += 1
         if held.asked.on_lost in EXITING:
             self._exiting.add(held.claim.pid)
-        self._could_pause |= not held.claim.of_block and held.asked.on_lost != "pause"
+        self._could_pause |= held.asked.on_lost == "exit" and not held.claim.pauses
 
     def report(self, session: int) -> None:
         """The lease of this session has ended. If the node waits for the store, it has logged the details."""

@@ -1,13 +1,14 @@
 """How a strong name is taken from its owner: `register(..., replace=True)`, and `quorate release`.
 
-1. The replacer's node puts a request into the store, under its own session. It lists names, each with the fence of its owner.
+1. The replacer's node puts a request into the store, under its own session. It lists names, each with the fence of its owner,
+   and the time at which its replacement began.
 2. The owner's node ends the claim, triggers `on_lost`, and deletes the name. If it does not respond, its session ends.
 3. The replacer registers the name as any process would, and its node deletes the request.
 
 So the two nodes need no link, and a request gives no right to a name. Because of the fence, it never affects a later owner.
 
-Until 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
-begins again, unless a newer replacer has overtaken it. After a gap in its node's lease, it leaves new owners alone.
+A replacer asks only an owner that is earlier than itself (`seniority.py`), and raises `NameTaken` for a later one. Until 3, all nodes
+leave the name for a moment to the replacer that began last. If an earlier process gets it anyway, the replacer begins again.
 
 A *release* is such a request without a replacer, so the name goes to its first standby. A lock's name is deleted when its block has
 ended, or immediately if the release is *forced*. Even then, only the owner's node deletes it: no other node can know that the claim
@@ -19,7 +20,7 @@ import itertools
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Literal, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from quorate.consensus import (
     Event,
@@ -47,7 +48,6 @@ from quorate.core import (
     unpack,
 )
 from quorate.registry.errors import NameTaken
-from quorate.registry.grace import resumptions
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
@@ -72,9 +72,9 @@ class _Names(Protocol):
     """See `StrongNames`."""
 
     watchers: Watchers
-    last_session: int
 
     def living(self, item: KeyValue | None) -> Entry | None: ...
+    def yields(self, asked: RegistrationRequest, item: KeyValue) -> bool: ...
     def surrender(self, key: bytes, fence: int, successor: Pid | None, force: bool) -> None: ...
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim: ...
     async def register_free(
@@ -99,14 +99,22 @@ class _Bid:
     key: bytes
     fence: int
     pid: Pid
+    began_ns: int
     request: _Request
     waited: asyncio.Future[None]
-    stored: bool = False
-    newer: Pid | None = None  # the last process that has asked for the name since then
 
     def wake(self) -> None:
         if not self.waited.done():
             self.waited.set_result(None)
+
+
+class _Favourite(NamedTuple):
+    """The bid, of any node, to which others leave a name."""
+
+    fence: int
+    began_ns: int
+    request: bytes
+    pid: Pid
 
 
 class Replacements:
@@ -119,7 +127,7 @@ class Replacements:
         self._unsent: dict[tuple[int, float | None], _Request] = {}  # by the owners' session and time limit
         self._requests: dict[bytes, _Request] = {}  # of this node, while their callers wait
         self._stored: dict[bytes, list[bytes]] = {}  # the names in the requests of all nodes
-        self._newest: dict[bytes, tuple[bytes, Pid, int]] = {}  # by name: request, replacer, owner's fence
+        self._newest: dict[bytes, _Favourite] = {}  # by name
         self._removals = Removals(store, kernel.clock, tasks)
         self._reading, self._waking = Backlog(kernel.clock, 4), Backlog(kernel.clock, 2 * BATCH)
         self._watch = store.watch(NAMES, self._names_changed)
@@ -147,17 +155,9 @@ class Replacements:
                     local_cell(self._kernel, asked.pid)
                 return await self._names.register(key, asked, timeout_s)
             except NameTaken as taken:
-                newer = bid.newer if bid is not None and bid.fence != taken.fence else None
-                if newer is not None and newer in (taken.owner, self.replacer_of(key)):
+                item = self._store.peek(key).value
+                if item is not None and fence_of(item) == taken.fence and self._names.yields(asked, item):
                     raise
-                if not self._may_replace(asked, taken.fence):
-                    late = NoQuorum(
-                        f"this node had lost the store, and {taken.owner} has got the name {asked.term!r} meanwhile. That "
-                        "owner may be newer than this call, so it was not replaced"
-                    )
-                    raise (
-                        OutcomeUnknown(f"{late}, but its predecessor may have been") if has_asked else late
-                    ) from None
             except _REFUSED as error:
                 if has_asked:
                     raise _half_done(error) from error
@@ -204,21 +204,10 @@ class Replacements:
                 self._withdraw(bid)
         return results
 
-    def _may_replace(self, asked: RegistrationRequest, fence: int) -> bool:
-        """After an outage, a call cannot tell whether an owner that it has not seen before is newer than itself."""
-        assert asked.call is not None
-        (first, highest), session = asked.call.known, self._store.session
-        lease = session.id or self._names.last_session, resumptions(session)
-        if not first[0] or (first == lease and session.valid()):
-            asked.call.known = lease, max(highest, fence)
-        return fence <= asked.call.known[1]
-
     def _bid(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> _Bid | None:
-        """Ask the owner to give the name up. Returns None if this node knows no owner that can be asked now."""
+        """Ask the owner to give the name up. Returns None if this node knows no earlier owner that can be asked now."""
         item, kernel, session = self._store.peek(key).value, self._kernel, self._store.session.id
-        if not self._may_replace(asked, fence_of(item)):
-            return None
-        if item is None or not session or self._names.watchers.closed:
+        if item is None or not session or self._names.watchers.closed or self._names.yields(asked, item):
             return None
         request = self._unsent.get((item.session, timeout_s))
         if request is None or item.session == session:  # one record tells whether another node is dead
@@ -231,7 +220,9 @@ class Replacements:
         if request is None or not 0 < len(request.bids) < BATCH:
             request = self._unsent[item.session, timeout_s] = self._new_request(session, item.session)
             self._tasks.start(self._send(request, session, timeout_s))
-        bid = _Bid(key, item.create_revision, asked.pid, request, kernel.loop.create_future())
+        bid = _Bid(
+            key, item.create_revision, asked.pid, asked.rank.began_ns, request, kernel.loop.create_future()
+        )
         request.bids[bid] = self._bids.setdefault(key, {})[bid] = None
         return bid
 
@@ -246,7 +237,9 @@ class Replacements:
         kernel = self._kernel
         try:
             if bids := [
-                [bid.key, bid.fence, bid.pid.serial] for bid in request.bids if not kernel.has_ended(bid.pid)
+                [bid.key, bid.fence, bid.pid.serial, bid.began_ns]
+                for bid in request.bids
+                if not kernel.has_ended(bid.pid)
             ]:
                 put = Put(request.key, pack([request.owners, kernel.name, kernel.creation, bids]), session)
                 await self._store.txn([], [put], timeout_s=timeout_s)
@@ -350,7 +343,7 @@ class Replacements:
     def _read(self, event: Event) -> None:
         request, item = event.key, event.now
         for key in self._stored.pop(request, ()):
-            if key in self._newest and self._newest[key][0] == request:
+            if key in self._newest and self._newest[key].request == request:
                 del self._newest[key]
         if item is None or self._names.watchers.closed:
             return
@@ -359,7 +352,13 @@ class Replacements:
             return
         try:
             owners, node, creation, rows, *more = unpack(item.value)
-            bids = [(key, fence, Pid(node, creation, serial)) for key, fence, serial, *_ in rows]
+            bids = [  # a release, and a node of 0.7.0, give no time
+                (
+                    key,
+                    _Favourite(int(fence), int(rest[0]) if rest else 0, request, Pid(node, creation, serial)),
+                )
+                for key, fence, serial, *rest in rows
+            ]
         except (DecodeError, TypeError, ValueError) as error:
             self._kernel.limited_log.error(
                 "cannot decode the record %r, so it is ignored: %s", request, error
@@ -367,27 +366,26 @@ class Replacements:
             return
         concerns_us = owners == self._store.session.id and self._store.peek(request).value is not None
         if more and more[0] in (_RELEASE, _FORCE):
-            for key, fence, _ in bids if concerns_us else ():
-                self._names.surrender(key, fence, None, force=more[0] == _FORCE)
+            for key, bid in bids if concerns_us else ():
+                self._names.surrender(key, bid.fence, None, force=more[0] == _FORCE)
             return
-        self._stored[request] = [key for key, _, _ in bids]
-        for key, fence, pid in bids:
-            self._newest[key] = request, pid, fence
-            for bid in self._bids.get(key, ()):
-                bid.stored = bid.stored or (bid.request.key == request and bid.pid == pid)
-                bid.newer = pid if bid.stored and bid.pid != pid else None
+        self._stored[request] = [key for key, _ in bids]
+        for key, bid in bids:
+            best = self._newest.get(key, bid)
+            if (bid.fence, bid.began_ns) >= (best.fence, best.began_ns):
+                self._newest[key] = bid
             if concerns_us:
-                self._names.surrender(key, fence, pid, force=False)
+                self._names.surrender(key, bid.fence, bid.pid, force=False)
 
     def replacer_of(self, key: bytes) -> Pid | None:
-        return self._newest[key][1] if key in self._newest else None
+        return self._newest[key].pid if key in self._newest else None
 
     def is_reserved(self, key: bytes, pid: Pid) -> bool:
         """Whether a name is free, or is being given up, for a process other than `pid`."""
         if key not in self._newest:
             return False
-        _, replacer, fence = self._newest[key]
-        return replacer != pid and fence_of(self._store.peek(key).value) in (0, fence)
+        best = self._newest[key]
+        return best.pid != pid and fence_of(self._store.peek(key).value) in (0, best.fence)
 
     async def give_way(self, key: bytes, pid: Pid) -> None:
         """Wait while a name `is_reserved`, but no longer than `PRECEDENCE_S`."""

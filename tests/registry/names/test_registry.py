@@ -9,9 +9,9 @@ from quorate.consensus import Delete, NoQuorum, OutcomeUnknown
 from quorate.consensus.state.commands import CloseSession
 from quorate.core import ConfigError, ExitSignal, GenServer, Pid, Process, ProcessNode
 from quorate.registry import Claim, ClaimLost, ClaimRegained, Name, NameTaken, NotLocal, Registry
+from quorate.registry.names.regains import Regains
 from quorate.registry.names.registration import key_of
 from quorate.registry.names.removals import Removals
-from quorate.registry.names.strong import StrongNames
 from tests.registry.support import TIMING, Cluster
 from tests.support import run, turns
 
@@ -530,13 +530,13 @@ def test_a_process_whose_name_another_process_of_its_node_has_had_since_exits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Both lose the name with the session of their node, one after the other, and both want it back."""
-    regain, go_on = StrongNames._regain, asyncio.Event()
+    regain, go_on = Regains._regain, asyncio.Event()
 
-    async def late(self: StrongNames, key: bytes, held: Any) -> None:
+    async def late(self: Regains, wait: Any) -> None:
         await go_on.wait()
-        await regain(self, key, held)
+        await regain(self, wait)
 
-    monkeypatch.setattr(StrongNames, "_regain", late)
+    monkeypatch.setattr(Regains, "_regain", late)
 
     async def deaf(self: Process) -> None:
         await asyncio.get_running_loop().create_future()
@@ -652,6 +652,7 @@ def test_many_names_are_lost_regained_and_given_up_a_slice_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("quorate.registry.names.strong.SLICE", 10)
+    monkeypatch.setattr("quorate.registry.names.regains.SLICE", 10)
 
     async def main() -> None:
         async with Names() as names:

@@ -15,7 +15,6 @@ from quorate import (
     GenServer,
     Name,
     NameTaken,
-    NoQuorum,
     NotLocal,
     OutcomeUnknown,
     SingletonConflict,
@@ -292,7 +291,7 @@ def test_the_newest_of_those_that_wait_for_a_session_wins(last: str) -> None:
 
 @pytest.mark.parametrize("newer", [False, True])
 @pytest.mark.parametrize("many", [False, True])
-def test_a_call_that_outlasts_its_session_replaces_only_the_owner_that_it_knew(
+def test_a_call_that_outlasts_its_session_replaces_only_an_earlier_owner(
     newer: bool, many: bool
 ) -> None:
     async def main() -> None:
@@ -309,10 +308,11 @@ def test_a_call_that_outlasts_its_session_replaces_only_the_owner_that_it_knew(
             )
             await turns()
             if newer:
+                await names.clock.pass_time(0.01)
                 claim = await names["b"].register("x", names.sleeper("b"), replace=True)
             names.heal("c")
             await names.clock.pass_time(5)
-            assert claim.valid() == newer and isinstance(call.result()[0], NoQuorum if newer else Claim)
+            assert claim.valid() == newer and isinstance(call.result()[0], NameTaken if newer else Claim)
 
     run(main())
 
