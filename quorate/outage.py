@@ -22,7 +22,6 @@ log = logging.getLogger("quorate.node")
 LOOK_S = 1.0
 DATABASE_LOOK_S = 0.1  # for a lasting problem, while a caller waits
 PATIENCE = 5  # looks with the same reason before it is logged; a paused node, which soon recovers, makes none
-STALL_S = 1.0  # a loop that stood for this long may be why a lease has ended
 
 MAJORITY_LOST = ". If a majority is lost for good, see `quorate recover --help`"
 
@@ -116,14 +115,18 @@ async def until_available(store: Store, clock: Clock, why_never: Callable[[], Ex
 
 
 class Outage:
-    """Observes a session until `stop`. `why()` returns what is missing now, as text for the log."""
+    """Observes a session until `stop`. `why()` returns what is missing now, as text for the log.
+
+    `stall_s()` is for how long the event loop has stood just now, if that is enough to end a lease.
+    """
 
     def __init__(
-        self, node: str, clock: Clock, store: Store, why: Callable[[], str], loop_delay_s: Callable[[], float]
+        self, node: str, clock: Clock, store: Store, why: Callable[[], str], stall_s: Callable[[], float]
     ) -> None:
         session = store.session
         self._store = store
-        self._loop_delay_s = loop_delay_s
+        self._stall_s = stall_s
+        self._stall = ""  # the words for a stall that has ended the lease
         self._waits_since: float | None = None  # the end of the lease, while the node waits for the store
         self._node = node
         self._clock = clock
@@ -153,16 +156,14 @@ class Outage:
             self._end_wait("and has resumed its session. Its objects continue")
             return
         self._waits_since = self._clock.monotonic() - (own.waited_s() or 0.0)
+        stall_s = self._stall_s()
+        self._stall = f"the event loop of this node did not run for {stall_s:.1f} s" if stall_s else ""
         log.warning(
             "%s waits for the store, with a grace of %g s, and so do the objects that may. Its lease has ended: %s",
             self._node,
             own.grace_s,
-            self._stall() or self._why(),
+            self._stall or self._why(),
         )
-
-    def _stall(self) -> str:
-        delay_s = self._loop_delay_s()
-        return f"the event loop of this node did not run for {delay_s:.1f} s" if delay_s >= STALL_S else ""
 
     def _end_wait(self, how: str) -> None:
         if self._waits_since is not None:
@@ -174,7 +175,7 @@ class Outage:
         now = self._clock.monotonic()
         if not opened:
             if self._waits_since is not None:
-                self._end_wait(f"and has lost its session: {why_lost(self._store, session, self._stall())}")
+                self._end_wait(f"and has lost its session: {why_lost(self._store, session, self._stall)}")
             self._since, self._looks = now, 0
             self._look_later()
             return

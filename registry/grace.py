@@ -15,6 +15,8 @@ from quorate.core import Kernel
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.pause import Pause
 
+STALL_S = 0.25  # a shorter stall of the event loop is never blamed for the end of a lease
+
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
@@ -115,6 +117,12 @@ def stop_waiting(store: Store) -> None:
     """Give up the session if it is in jeopardy, because another node has shown that it has ended."""
     if isinstance(store, _Waiting) and in_jeopardy(store.session):
         store.session_ended(store.session.id)
+
+
+def shortest_stall_s(store: Store, error_s: float) -> float:
+    """For how long the event loop has to stand to end a lease that the store would renew, if that is measured up to `error_s` short."""
+    timing = store.timing if isinstance(store, _Waiting) else Timing()
+    return max(STALL_S, timing.session_ttl_s * (1 - timing.drift) - timing.keepalive_s - error_s)
 
 
 def why_lost(store: Store, lost: int, stall: str = "") -> str:

@@ -154,6 +154,10 @@ class SingletonsLowLevel:
         """By how much the event loop has delayed this service's timer at most, in about the last 10 s."""
         return self.parts.loop_delay_s()
 
+    def stall_s(self) -> float:
+        """For how long the event loop has stood just now, if that is enough to end a lease; otherwise 0."""
+        return self.parts.stall_s()
+
     # The command line
 
     async def ensure_exported(self, name: object, kind: str, where: Where, apart: str | None) -> str | None:

@@ -483,3 +483,21 @@ async def test_without_a_grace_a_pausing_process_exits(sim: Simulation) -> None:
     with store_down(sim):
         await sim.run_for(GAP_S)
     assert steps == [ClaimLost]
+
+
+@pytest.mark.parametrize("grace_s", [0, 10])
+@pytest.mark.parametrize("stall_s", [1.4, 4])
+def test_the_log_blames_the_event_loop_only_for_a_stall_that_can_end_a_lease(
+    grace_s: float, stall_s: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    @simulated(nodes=1, store="sql", grace_s=grace_s, exports=[Clerk])
+    async def scene(sim: Simulation) -> None:
+        await sim.start("n1", sim.node("n1").singleton(Name(Clerk, "clerk")))
+        await sim.run_for(1)
+        with sim.database.trouble("refusing"):
+            await sim.run_for(1.1)
+            sim.pause("n1", stall_s)
+            await sim.run_for(15)
+
+    scene()
+    assert "the session of" in caplog.text and ("event loop" in caplog.text) == (stall_s > 3)
