@@ -27,7 +27,8 @@ from quorate import (
 from quorate.consensus.node_session import NodeSession
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.names.survey import NameSurvey
-from tests.registry.groups.support import Box, alive, box, on
+from tests.registry.groups.support import Box, alive, box, on, simulated
+from tests.registry.names.test_operations import Clerk
 
 GRACE_S, GAP_S, BACK_S = 20, 4, 3
 Body = Callable[..., Coroutine[Any, Any, None]]
