@@ -17,8 +17,6 @@ from quorate import (
     GenServer,
     Name,
     NameTaken,
-    NoQuorum,
-    OutcomeUnknown,
     Parked,
     Process,
     Ref,
@@ -266,7 +264,7 @@ async def test_a_registration_under_way_leaves_no_record_without_a_valid_claim(
 
 
 @with_grace()
-async def test_a_replacer_leaves_an_owner_alone_that_came_during_its_gap(sim: Simulation) -> None:
+async def test_a_replacer_leaves_a_replacer_alone_that_began_during_its_gap(sim: Simulation) -> None:
     await register(sim, "x", await box(sim, "n3"), "n3", on_lost="exit")
     late, newer = await box(sim, "n1"), await box(sim, "n2")
     with store_down(sim):
@@ -276,9 +274,9 @@ async def test_a_replacer_leaves_an_owner_alone_that_came_during_its_gap(sim: Si
         sim.pause("n1")
         await sim.run_for(GAP_S)
     await sim.run_for(BACK_S)
-    claim = await register(sim, "x", newer, "n2")
+    claim = await register(sim, "x", newer, "n2", replace=True)
     sim.resume("n1")
-    with pytest.raises((NoQuorum, OutcomeUnknown), match="may be newer"):
+    with pytest.raises(NameTaken):
         await replacing
     assert claim.valid() and sim.node("n1").store.session.losses == 0
 

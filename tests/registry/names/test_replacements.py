@@ -291,9 +291,7 @@ def test_the_newest_of_those_that_wait_for_a_session_wins(last: str) -> None:
 
 @pytest.mark.parametrize("newer", [False, True])
 @pytest.mark.parametrize("many", [False, True])
-def test_a_call_that_outlasts_its_session_replaces_only_an_earlier_owner(
-    newer: bool, many: bool
-) -> None:
+def test_a_call_that_outlasts_its_session_replaces_only_an_earlier_owner(newer: bool, many: bool) -> None:
     async def main() -> None:
         async with Names() as names:
             claim = await names["a"].register("x", names.sleeper("a"))

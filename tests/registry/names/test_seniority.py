@@ -190,7 +190,7 @@ def test_a_name_that_is_regained_after_the_limit_is_given_up() -> None:
     got: list[Any] = []
 
     async def trapping(self: Process) -> None:
-        self.trap_exits()
+        self.trap_exits = True
         while True:
             got.append(await self.receive())
 
