@@ -304,7 +304,8 @@ class Incoming:
             return  # it crossed this node's UNLINK, which removes the link there
         cell = self._cell(to, creation)
         if cell is None:
-            peer.post(to, source, [signals.EXIT, to, source, peer.creation, 1, self._codec.encode(NOPROC)])
+            signal = [signals.EXIT, to, source, peer.creation, 1, self._codec.encode(NOPROC)]
+            self._tell_missing(peer, to, creation, source, signal)
             return
         if len(peer.links) >= self._kernel.config.peer_links and pair not in peer.links:
             self._over_limit(peer, "link", "peer_links")
@@ -329,7 +330,7 @@ class Incoming:
         self._on_demonitor(peer, number)  # a repeated number replaces the earlier monitor
         cell = self._cell(to, creation)
         if cell is None:
-            peer.post(to, None, [signals.GONE, number, self._codec.encode(NOPROC)])
+            self._tell_missing(peer, to, creation, None, [signals.GONE, number, self._codec.encode(NOPROC)])
             return
         if len(peer.monitored_by) >= self._kernel.config.peer_monitors:
             self._over_limit(peer, "monitor", "peer_monitors")
@@ -342,6 +343,15 @@ class Incoming:
         cell = peer.monitored_by.pop(number, None)
         if cell is not None and cell.monitored_by is not None:
             cell.monitored_by.pop(peer.monitor_ref(number), None)
+
+    def _tell_missing(
+        self, peer: PeerState, serial: int, creation: int, receiver: int | None, signal: list[Any]
+    ) -> None:
+        def tell() -> None:
+            if not peer.over:
+                peer.post(serial, receiver, signal)
+
+        self._kernel.held_exits.tell(Pid(self._kernel.name, creation, serial), tell)
 
     def _tell_gone(self, peer: PeerState, number: int, down: Down) -> None:
         if peer.monitored_by.pop(number, None) is not None and not peer.over:

@@ -11,7 +11,7 @@ the receiver's code.
 import asyncio
 import itertools
 from collections import deque
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import islice
@@ -48,6 +48,7 @@ from .call_types import CallTypes
 from .calls import Deadlines, DownCallback, PendingCall, Remote, Request, Service, Target, no_process
 from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo, TaskFinder
 from .config import ProcessConfig
+from .held_exits import HeldExits
 from .local_names import LocalNames, check_pid, no_address, node_itself
 from .mailbox import MailboxMonitor
 from .overload import Overload, Passage
@@ -100,6 +101,7 @@ class Kernel:
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
+        self.held_exits = HeldExits(self)
         self.crashes = self.restarts = 0
         self.task_factory: TaskFinder | None = None  # from its first gated process on
         self.ungated_work: dict[
@@ -202,14 +204,21 @@ class Kernel:
         for serials, hook in self.exit_hooks:
             if cell.pid.serial in serials:
                 self.signal(hook, cell.pid)
-        for reply_after_exit in cell.replies_after_exit():
-            self.signal(cell.as_sender, reply_after_exit)
-        if cell.links or cell.monitored_by or cell.monitors:
+        replies = cell.replies_after_exit()
+        if replies or cell.links or cell.monitored_by:
+            self.held_exits.tell(cell.pid, self._announce_exit, cell, replies)
+        elif cell.monitors:
             self.in_slices(self._notify_of_exit(cell))
         if self._stopping and parent_info is not None and parent_info.supervises:
             self._stop_orphans(cell.pid)
         if self._empty is not None and not self.cells and not self._empty.done():
             self._empty.set_result(None)
+
+    def _announce_exit(self, cell: Cell, replies: Sequence[Callable[[], object]]) -> None:
+        for reply in replies:
+            self.signal(cell.as_sender, reply)
+        if cell.links or cell.monitored_by or cell.monitors:
+            self.in_slices(self._notify_of_exit(cell))
 
     def _notify_of_exit(self, cell: Cell) -> Iterator[None]:
         """Notify the links and monitors of a dead process, and remove its own monitors, one per step."""
@@ -264,6 +273,7 @@ class Kernel:
     def announce_stop(self) -> None:
         """The node begins to end its processes. From now on, a call that finds no process names the stop."""
         self._stop_announced = True
+        self.held_exits.close()
 
     async def stop(self) -> None:
         """Make all processes exit with the reason "shutdown", even if they trap exits, and wait until all are dead.
@@ -403,7 +413,8 @@ class Kernel:
             missing = no_process(to, self.name)
             if self._stop_announced:
                 missing = NoProcess(f"{self.name} is stopping, and {missing}")
-            request.fail(missing)
+            if type(to) is not Pid or not self.held_exits.hold(to, request.fail, missing):
+                request.fail(missing)
             return
         try:
             service(request)
@@ -498,7 +509,7 @@ class Kernel:
             return
         other = self.find(target)
         if other is None:
-            self.signal(self.emit_exit, target, cell.pid, NOPROC, True)
+            self.held_exits.tell(target, self.signal, self.emit_exit, target, cell.pid, NOPROC, True)
         else:
             self.add_link(other, cell.pid)
 
@@ -583,7 +594,7 @@ class Kernel:
         if cell is not None:
             self.add_monitor(cell, ref, on_down)
         else:
-            self.answer_soon(on_down, Down(ref, target, NOPROC))
+            self.held_exits.tell(target, self.answer_soon, on_down, Down(ref, target, NOPROC))
 
     def answer_soon(self, on_down: DownCallback, down: Down) -> None:
         """Report a process that is already dead, but only after the call of `monitor` has returned."""

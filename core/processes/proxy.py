@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from quorate.core.errors import MailboxFull
-from quorate.core.processes.calls import Request, no_process
+from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.config import MailboxLimit
 from quorate.core.processes.kernel import Kernel
@@ -62,7 +62,7 @@ class Proxy(Cell):
             ):
                 self.handlers.get(type(message), self._accept)(message)
         elif type(message) is Request:
-            message.fail(no_process(self.pid))
+            self.refuse(message)
 
     def exit_signal(self, source: Pid, reason: object, *, linked: bool) -> None:
         if linked and self.links is not None:

@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections import deque
+from collections import Counter, deque
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorate.consensus import OPS_LIMIT, Delete, Get, Store, StoreError, StoreStopped, created_at
@@ -19,21 +20,34 @@ UNDER_WAY = 4  # batches, if others wait for the names
 class _Removal:
     fence: int
     session: int
+    owner: int
 
 
 class Removals:
     """Deletes registrations, many in one transaction. Retries until that succeeds or their session has ended."""
 
-    def __init__(self, store: Store, clock: Clock, tasks: BackgroundTasks) -> None:
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        tasks: BackgroundTasks,
+        on_done: Callable[[int], object] = lambda owner: None,
+    ) -> None:
+        self.owners: Counter[int] = Counter()  # the serials of the processes whose registrations wait
+        self._on_done = on_done
         self._store = store
         self._clock = clock
         self._tasks = tasks
         self._waiting: dict[bytes, _Removal] = {}  # by key, oldest first
         self._running = self._awaited = False
 
-    def add(self, key: bytes, fence: int, session: int) -> None:
-        """Delete this registration, but not a later one of the same name."""
-        self._waiting[key] = _Removal(fence, session)
+    def add(self, key: bytes, fence: int, session: int, owner: int = 0) -> None:
+        """Delete this registration, but not a later one of the same name. Then call `on_done(owner)`."""
+        earlier = self._waiting.get(key)
+        self._waiting[key] = _Removal(fence, session, owner)
+        self.owners[owner] += 1
+        if earlier is not None:
+            self._done(earlier)
         if not self._running:
             self._running = True
             self._tasks.start(self._run())
@@ -64,7 +78,13 @@ class Removals:
         left = await self._delete(batch)
         for key, removal in batch.items():
             if key not in left and self._waiting.get(key) is removal:  # there may be a later one
-                del self._waiting[key]
+                self._done(self._waiting.pop(key))
+
+    def _done(self, removal: _Removal) -> None:
+        self.owners[removal.owner] -= 1
+        if not self.owners[removal.owner]:
+            del self.owners[removal.owner]
+            self._on_done(removal.owner)
 
     def _next(self, removals: deque[tuple[bytes, _Removal]]) -> dict[bytes, _Removal]:
         """Take the next ones that fit into one transaction, because its results contain the deleted values."""

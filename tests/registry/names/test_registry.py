@@ -202,7 +202,7 @@ def test_a_dead_process_of_this_node_never_blocks_a_registration() -> None:
 
             store.txn = slow  # type: ignore[method-assign]
             names.nodes["a"].exit(dead, "kill")
-            await names.nodes["a"].down(dead)
+            await turns()
             claim = await names["a"].register("x", names.sleeper("a"))
             assert claim.fence > old.fence and claim.valid()
             may_remove.set()
@@ -608,7 +608,7 @@ def test_the_owner_can_register_again_with_other_metadata_and_keeps_its_claim() 
 
 
 def test_who_was_told_of_the_owners_death_is_not_held_up_by_its_name() -> None:
-    """b is notified of the exit before the node of the dead process has removed its name."""
+    """A node that stops reports an exit before it has removed the name."""
 
     async def main() -> None:
         async with Names() as names:
@@ -616,6 +616,7 @@ def test_who_was_told_of_the_owners_death_is_not_held_up_by_its_name() -> None:
             old = await names["a"].register("x", dead)
             await turns()
             names.stores["a"].disconnect()  # it cannot remove the name for now
+            names.nodes["a"].lowlevel.kernel.announce_stop()
             gone = asyncio.ensure_future(names.nodes["b"].down(dead))
             await turns()
             names.nodes["a"].exit(dead, "kill")
