@@ -59,13 +59,21 @@ class SortedKeys:
 
     def range(self, prefix: bytes) -> list[bytes]:
         """All keys that begin with `prefix`."""
+        keys: list[bytes] = []
+        for run, start, stop in self._spans(prefix):
+            keys += run[start:stop]
+        return keys
+
+    def count(self, prefix: bytes) -> int:
+        """The length of `range(prefix)`."""
+        return sum(stop - start for _, start, stop in self._spans(prefix))
+
+    def _spans(self, prefix: bytes) -> Iterator[tuple[list[bytes], int, int]]:
         end = successor(prefix)
         first = bisect_right(self._bounds, prefix) - 1
         last = len(self._runs) if end is None else bisect_left(self._bounds, end)
-        keys: list[bytes] = []
         for run in self._runs[first:last]:
-            keys += run[bisect_left(run, prefix) : len(run) if end is None else bisect_left(run, end)]
-        return keys
+            yield run, bisect_left(run, prefix), len(run) if end is None else bisect_left(run, end)
 
     def after(self, key: bytes) -> Iterator[bytes]:
         """The keys that are greater than `key`. No key may be added or removed during the iteration."""
@@ -191,6 +199,10 @@ class KeySpace:
         items, hidden = self._items, self._hidden
         found = [items[key] for key in self._order.range(prefix)]
         return found if not hidden else [item for item in found if item.session not in hidden]
+
+    def count(self, prefix: bytes) -> int:
+        """The length of `range(prefix)`. It looks at no key, unless some are hidden."""
+        return len(self.range(prefix)) if self._hidden else self._order.count(prefix)
 
     def page(self, prefix: bytes, after: bytes, limit: int) -> list[KeyValue]:
         """The first `limit` keys of `range(prefix)` that are greater than `after`."""

@@ -172,6 +172,10 @@ class StoreMachine:
         """All keys with a prefix, sorted by key."""
         return self._keys.range(prefix)
 
+    def count(self, prefix: bytes) -> int:
+        """See `KeySpace.count`."""
+        return self._keys.count(prefix)
+
     def page(self, prefix: bytes, after: bytes, limit: int) -> list[KeyValue]:
         """See `KeySpace.page`."""
         return self._keys.page(prefix, after, limit)

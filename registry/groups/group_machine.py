@@ -10,10 +10,12 @@ The owner remembers a bounded number of removals. A copy that is further behind 
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import field
+from itertools import takewhile
 from typing import Any, NamedTuple
 
+from quorate.consensus.state.keyspace import SortedKeys
 from quorate.core import DecodeError, Pid, pack, record, unpack
 
 PAGE_BYTES = 32 * 1024  # of the rows in a page: about a thousand, which take two milliseconds
@@ -109,6 +111,7 @@ class Rows:
         self.node = node
         self.creation = creation
         self.names: dict[bytes, Row] = {}
+        self.order = SortedKeys()  # of `names`
         self.groups: dict[bytes, dict[int, Row]] = {}  # by the serials of the members
         self.tied: dict[bytes, dict[bytes, tuple[Row, ...]]] = {}  # those of them that have a name, by that
         self._indexes: dict[bytes, Index] = {}
@@ -125,13 +128,23 @@ class Rows:
         now = self.names.get(row.key) if row.generation else members and members.get(row.pid.serial)
         return isinstance(now, Row) and now.id == row.id
 
-    def copy_of_names(self) -> "Rows":
-        rows = Rows(self.node, self.creation)
-        rows.names = self.names.copy()
+    def copy_of_names(self, prefix: bytes) -> "Rows":
+        """Only `names` is filled. It may have other names too, because copying all is faster than selecting many."""
+        rows, keys = Rows(self.node, self.creation), self.order.range(prefix)
+        many = 16 * len(keys) > len(self.names)
+        rows.names = self.names.copy() if many else {key: self.names[key] for key in keys}
         return rows
+
+    def names_after(self, prefix: bytes, after: bytes) -> Iterator[bytes]:
+        """In order. No name may be added or removed during the iteration."""
+        if after < prefix and prefix in self.names:
+            yield prefix
+        yield from takewhile(lambda key: key.startswith(prefix), self.order.after(max(prefix, after)))
 
     def _index(self, row: Row) -> None:
         if row.generation:
+            if row.key not in self.names:
+                self.order.add(row.key)
             self.names[row.key] = row
             return
         members, serial = self.groups.setdefault(row.key, {}), row.pid.serial
@@ -149,6 +162,7 @@ class Rows:
             return
         if row.generation:
             del self.names[row.key]
+            self.order.remove(row.key)
             return
         members = self.groups[row.key]
         self._untie(members.pop(row.pid.serial))

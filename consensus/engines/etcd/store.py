@@ -213,6 +213,15 @@ class EtcdStore:
                     ]
                     return [first, *rest]
 
+    async def count(self, prefix: bytes, *, timeout_s: float | None = None) -> int:
+        self._check_running()
+        first = self._prefix + KEYS + prefix
+        request = rpc.RangeRequest(key=first, range_end=successor(first), count_only=True)
+        deadline = self._deadline(timeout_s)
+        async with self._turn(deadline):
+            found = await self._connection.read(lambda channel: rpc.KVStub(channel).Range, request, deadline)
+        return int(found.count)
+
     async def page(
         self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None
     ) -> list[KeyValue]:

@@ -348,3 +348,4 @@ async def a_page_has_the_first_keys_of_a_range_after_a_given_one(c: Cluster) -> 
     }
     for (after, limit), keys in pages.items():
         assert [item.key for item in await c.do(store.page(b"p", after, limit))] == keys
+    assert [await c.do(store.count(prefix)) for prefix in (b"p", b"p1", b"r")] == [4, 1, 0]

@@ -37,6 +37,7 @@ def test_a_range_is_what_a_sorted_dictionary_gives(script: list[tuple[str, bytes
                 assert space.remove(key) == model.pop(key, None)
             else:
                 assert space.range(key) == [model[k] for k in sorted(model) if k.startswith(key)]
+                assert space.count(key) == len(space.range(key))
                 for after in (b"", key, *model):
                     later = [kv for kv in space.range(key) if kv.key > after]
                     assert space.page(key, after, 2) == later[:2]

@@ -91,7 +91,9 @@ async def test_no_node_finds_a_process_whose_end_is_known(sim, scope):
         for caller in "n1", "n2":
             ref = await within(sim, "n2", lambda node: node.registry.whereis_or_start(name))
             assert (await within(sim, "n3", lambda node: node.registry.whereis(name))).pid == ref.pid
-            await within(sim, caller, lambda node, learn=learn, pid=ref.pid: learn(node, node.ref(pid, Session)))
+            await within(
+                sim, caller, lambda node, learn=learn, pid=ref.pid: learn(node, node.ref(pid, Session))
+            )
             found = await within(sim, "n3", lambda node: node.registry.whereis(name))
             assert found is None, (learn.__name__, caller)
 
