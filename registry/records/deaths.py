@@ -9,6 +9,7 @@ So the node that takes a lost shard over notes the loss in the shard's history, 
   If it lives for some seconds each time, it does less harm, and may be the target of a fault run. Then the wait grows slowly.
 * Its neighbours have died as often. So each waits for a different time, and goes to a node of its own choice. A killer lives about equally
   long each time. If a shard that was held back has lived longer than usual, another one is to blame, and its delay does not grow.
+* A version of the application that is new to the row may be the fix. So it gets one start without a wait.
 
 Times are those of the wall clocks of different nodes. A wrong clock can only make a shard wait needlessly, or not at all.
 """
@@ -38,11 +39,14 @@ class Row(NamedTuple):
 
     `usual_s` is the shortest time from a takeover until the next death was noticed, before the shard was held back. Each death
     that does not count raises it, so that a killer with changing lives is excused only a few times.
+
+    `versions` are those of the application on the nodes that have taken the shard over. A release before 0.8.0 drops them.
     """
 
     deaths: tuple[Death, ...] = ()
     at: float = 0.0
     usual_s: float = 0.0
+    versions: tuple[str, ...] = ()
 
     def after(self, death: Death, now: float, soon_s: float) -> "Row":
         """The row with the loss of the last owner, which it may contain already."""
@@ -53,10 +57,18 @@ class Row(NamedTuple):
             return Row((death,), now)
         if len(self.deaths) < HELD_AFTER:
             usual_s = lived_s if len(self.deaths) == 1 else min(self.usual_s, lived_s)
-            return Row((*self.deaths, death), now, usual_s)
+            return Row((*self.deaths, death), now, usual_s, self.versions)
         if lived_s > self.usual_s + MARGIN_S:
-            return Row((*self.deaths[:-1], death), now, (self.usual_s + lived_s) / 2)
-        return Row((*self.deaths, death)[-KEPT:], now, self.usual_s)
+            return Row((*self.deaths[:-1], death), now, (self.usual_s + lived_s) / 2, self.versions)
+        return Row((*self.deaths, death)[-KEPT:], now, self.usual_s, self.versions)
+
+    def taken_over(self, now: float, version: str) -> "Row":
+        others = [one for one in self.versions if one != version]
+        return self._replace(at=now, versions=(*others, version)[-KEPT:])
+
+    def is_new(self, version: str) -> bool:
+        """Whether the shard is known not to have died on this version."""
+        return bool(self.versions) and version not in self.versions
 
     def without(self, has_survived: Callable[[Death], bool]) -> "Row":
         return self._replace(deaths=tuple(one for one in self.deaths if not has_survived(one)))

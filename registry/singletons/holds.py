@@ -1,7 +1,8 @@
 """Holds a shard back whose nodes keep dying: the shell of `records/deaths.py`.
 
 The node to which the shard is assigned waits before it becomes the owner. It says why in a `StartFailure`, so operators and callers see it.
-A write of the singleton's spec, as by `quorate resume`, ends the wait. Partitions of entities are never held back: they run only for callers.
+A write of a spec in the shard ends the wait, as by `quorate resume`, `pause` or `remove`. So does a new version of the application.
+Partitions of entities are never held back: they run only for callers.
 """
 
 from quorate.consensus import Put, absent
@@ -9,7 +10,13 @@ from quorate.consensus.node_session import NodeSession
 from quorate.core.goals import reachable
 from quorate.registry.records.deaths import NO_DEATHS, Death, Row
 from quorate.registry.records.keys import FAILURES, HISTORIES, OWNERS, holds_singletons, is_partition
-from quorate.registry.records.singleton_records import STEADY_S, StartFailure, decode_failure, encode_failure
+from quorate.registry.records.singleton_records import (
+    STEADY_S,
+    SingletonSpec,
+    StartFailure,
+    decode_failure,
+    encode_failure,
+)
 from quorate.registry.singletons.custody.histories import Histories
 from quorate.registry.singletons.shards.lease import revision_of
 from quorate.registry.singletons.shards.site import Site
@@ -33,13 +40,16 @@ class Holds:
     def at_takeover(self, name: bytes) -> Row:
         """What an ownership that begins now notes in the history."""
         row = self._row(name).without(self._has_survived)
-        return row._replace(at=self._site.clock.wall()) if row.deaths else NO_DEATHS
+        site = self._site
+        return row.taken_over(site.clock.wall(), site.directory.own_version) if row.deaths else NO_DEATHS
 
     def wait_s(self, name: bytes) -> float:
         """For how much longer the shard is held back."""
         row = self._row(name).without(self._has_survived)
         wait_s = row.wait_s(name, self._site.clock.wall(), QUICK_S + self._noticed_s())
-        return 0.0 if not wait_s or self._is_resumed(name) else wait_s
+        if not wait_s or row.is_new(self._site.directory.own_version) or self._is_resumed(name):
+            return 0.0
+        return wait_s
 
     async def announce(self, name: bytes, session: int, wait_s: float) -> None:
         """Store the last death, and why the shard waits, unless that is done. Raises `StoreError`."""
@@ -91,11 +101,16 @@ class Holds:
 
     def _is_resumed(self, name: bytes) -> bool:
         history = self._histories.stored(name)
+        if any((one.removed or one.paused) and one.revision > history.fence for one in self._specs(name)):
+            return True  # the last start still had that singleton, even if its node has died only later
         is_stored = Death(history.node or "", history.fence) in history.row.deaths
         return is_stored and self._revision(name) > revision_of(self._site.store.peek(HISTORIES + name).value)
 
     def _revision(self, name: bytes) -> int:
-        """The last write of the shard's spec, or of that of a singleton in it."""
+        return max((spec.revision for spec in self._specs(name)), default=0)
+
+    def _specs(self, name: bytes) -> list[SingletonSpec]:
+        """That of the shard, and those of its singletons, also of removed ones."""
         directory = self._site.directory
-        specs = map(directory.spec, (name, *directory.rosters.get(name, ())))
-        return max((spec.revision for spec in specs if spec is not None), default=0)
+        members = map(directory.partitioned.get, directory.rosters.get(name, ()))
+        return [spec for spec in (directory.wants.get(name), *members) if spec is not None]

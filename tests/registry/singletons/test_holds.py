@@ -60,6 +60,57 @@ def test_it_is_named_until_it_is_resumed_even_on_the_only_node(is_partitioned, c
     assert f"holding back {subject}" in caplog.text
 
 
+async def kill_until_held(sim, starts):
+    for _ in range(6):
+        await next_start(sim, starts)
+        sim.kill("n1")
+        sim.restart("n1")
+    await sim.run_for(5)
+    starts.clear()
+    assert held_back(sim.node("n1"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_a_removal_ends_the_hold(is_partitioned):
+    starts = []
+    name = quorate.Name(report_class(starts, is_partitioned=is_partitioned), "report")
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql", exports=[name.kind]) as sim:
+            await sim.node("n1").singleton(name)
+            await kill_until_held(sim, starts)
+            await sim.node("n1").singletons.remove(name, timeout_s=2)
+            await sim.run_for(1)
+            assert not starts and held_back(sim.node("n1")) == []
+            await sim.node("n1").singleton(name)
+            assert (await next_start(sim, starts))[1] < 2
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_each_new_version_gets_one_start_without_a_wait(is_partitioned):
+    starts = []
+    kind = report_class(starts, is_partitioned=is_partitioned)
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql", exports=[kind], version="2") as sim:
+            await sim.node("n1").singleton(quorate.Name(kind, "report"))
+            await kill_until_held(sim, starts)
+            for version, is_new in (("3", True), ("1", True), ("3", False), ("2", False)):
+                sim.kill("n1")
+                sim.configure("n1", version=version)
+                sim.restart("n1")
+                await sim.start("n1", (await sim.up("n1")).ready())
+                await sim.run_for(1)
+                assert bool(starts) == is_new
+                starts.clear()
+
+    simulate(main)
+
+
 def test_calls_wait_for_a_singleton_that_a_fault_run_kills_again_and_again():
     class Counter(quorate.Singleton, name="counter"):
         def where(self):
