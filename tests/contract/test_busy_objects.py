@@ -446,6 +446,36 @@ def test_an_idle_object_answers_processes_while_its_partition_waits_for_others(k
 
 
 @long
+@pytest.mark.parametrize("kind", ["partitioned", "entity"])
+@pytest.mark.parametrize("how", ["move", "drain"])
+def test_a_call_that_outlasts_the_deadline_stalls_no_neighbour(kind, how, monkeypatch):
+    monkeypatch.setattr(keys, "PARTITIONS", 1)
+
+    async def main():
+        async with crowd(kind, 2) as stage:
+            sim, (idle, busy) = stage.sim, stage.subjects
+
+            async def use():
+                ref = await stage.ref(idle)
+                for job in range(45):
+                    await ref.call(Worker.note, job)  # within the default timeout
+                    await asyncio.sleep(1)
+
+            slow = asyncio.gather(stage.call(busy, "rest", 90), return_exceptions=True)
+            user = sim.start(CLIENT, use())
+            await stage.start(THIRD)
+            if how == "drain":
+                await sim.stop(FIRST)
+            else:
+                sim.node(FIRST).singletons.draining = True
+            await asyncio.gather(user, slow)
+            assert sim.node(THIRD).singletons.running()
+            assert await stage.call(idle, "read") == ["first", *range(45)]
+
+    simulate(main)
+
+
+@long
 def test_overlapping_calls_of_processes_do_not_keep_a_partition_from_moving(monkeypatch):
     monkeypatch.setattr(keys, "PARTITIONS", 1)
 

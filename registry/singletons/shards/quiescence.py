@@ -35,6 +35,10 @@ class Doors(Protocol):
         """Messages have been held for a while, and some are still in progress."""
         ...
 
+    def shut(self) -> None:
+        """Those messages have ended. Hold the objects that have answered calls beside them."""
+        ...
+
     @property
     def exceptions(self) -> int:
         """How often a message was let in although messages are held."""
@@ -96,6 +100,22 @@ class Quiescence:
     async def beside_reentrant(self, limit_s: float | None = None) -> bool:
         """Like `wait`, but reentrant calls may still be in progress afterwards."""
         return await self._jobs_done(self._clock.monotonic(), limit_s) and await self._messages_done(limit_s)
+
+    async def beside_stragglers(self) -> None:
+        """Begin no further job, and give the messages in progress the rest of their time. Other objects answer calls meanwhile.
+
+        A node that stops has no time for that.
+        """
+        lease = self._lease
+        self._doors.admit(jobs=False)
+        held_at = self._hold()
+        while not (lease.hurried if lease.deadline() is None else self._is_late(held_at)) and self._wanted():
+            if await self._drained(self._within(WAIT_S), concurrent=True):
+                return
+            await lease.decided()
+            self._doors.held_up()
+            if self._messages_are_late(held_at, None):
+                return
 
     async def unfinished(self) -> str:
         """Begin no further job or message, and wait for the messages in progress. Returns what is left after that, in words.
@@ -234,6 +254,7 @@ class Quiescence:
                     with suppress(CalleeExited):
                         if not await control.drained(self._clock, left_s, concurrent=concurrent):
                             return False
+            self._doors.shut()
         return True
 
 
@@ -253,6 +274,9 @@ class Alone:
 
     def held_up(self) -> None:
         """No other object waits for this one."""
+
+    def shut(self) -> None:
+        """It has let no call in."""
 
     def admit(self, *, messages: bool | None = None, jobs: bool | None = None) -> None:
         one = self._activation

@@ -174,8 +174,10 @@ class Shard:
         "_on_idle",
         "_process",
         "_quiescing",
+        "_served",
         "_storage",
         "_stragglers",
+        "_to_serve",
         "_waiting_bytes",
         "active",
         "begun",
@@ -236,6 +238,8 @@ class Shard:
         self._numbers = 0
         self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
         self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
+        self._served: dict[bytes, None] | None = None  # keys that answer calls beside stragglers
+        self._to_serve: dict[bytes, None] | None = None  # keys for which messages have arrived meanwhile
         self._intake: Intake | None = None  # from the beginning of a drain
         self._stragglers: Stragglers | None = None  # while it quiesces
         self.holder = holder
@@ -316,6 +320,8 @@ class Shard:
         rest = Quiescence(self.lease, self, self.policy.patience, wanted)
         stragglers = self._stragglers = Stragglers()
         at_rest = await rest.wait(stops=stops)
+        if not (at_rest or self.policy.alone):
+            await rest.beside_stragglers()
         stragglers.close()
         if at_rest or not wanted():
             return wanted()
@@ -624,6 +630,8 @@ class Shard:
                 self._admit(self.active[key])
         if request.chain or key in self._let_in:
             self.steer()
+        if self._stragglers is not None and not self.is_open and key not in self._let_in:
+            self._serve_soon(key)
 
     def _enter(self, message: Message) -> None:
         one = self.active.get(key := message.key)
@@ -704,6 +712,10 @@ class Shard:
             return
         if self.is_open:
             one.release()
+        elif passing := self._passing(one.key):
+            self._served = self._served or {}
+            self._served[one.key] = None
+            one.release(lambda message: message in passing or _precedes_any(calls or [], message))
         elif calls:
             one.release(partial(_precedes_any, calls))
         else:
@@ -725,6 +737,46 @@ class Shard:
         else:
             self._stragglers.look(self.members(), self.site.now())
         self.steer()
+        self._serve([*self.active, *self.waiting])
+
+    def shut(self) -> None:
+        """See `Doors`."""
+        served, self._served = self._served or {}, None
+        self.exceptions += bool(served)
+        for key in () if self.is_open else served:
+            if key not in self._let_in:
+                self._hold_served(key)
+
+    def _hold_served(self, key: bytes) -> None:
+        if (one := self.active.get(key)) is not None and one.stage is Stage.RUNNING:
+            one.hold()
+
+    def _passing(self, key: bytes) -> set[Message]:
+        """The messages of a key that may begin while the shard waits for its stragglers."""
+        if self._stragglers is None or not self._quiescing:
+            return set()
+        return self._stragglers.passing(key, self._unbegun(key))
+
+    def _serve_soon(self, key: bytes) -> None:
+        """A message has arrived. Those that arrive together are sifted together."""
+        if self._served and key in self._served:
+            self._hold_served(key)
+        if self._to_serve is not None:
+            self._to_serve[key] = None
+            return
+        self._to_serve = {key: None}
+        self.site.transport.submit(self._serve_arrived)
+
+    def _serve_arrived(self) -> None:
+        keys, self._to_serve = self._to_serve or {}, None
+        self._serve(keys)
+
+    def _serve(self, keys: Iterable[bytes]) -> None:
+        for key in keys if self._quiescing and not self.is_open else ():
+            if key in self.active:
+                self._admit(self.active[key], self._let_in.get(key))
+            elif self._passing(key) and self.may_start(key):
+                self.keys.settle(key)
 
     def steer(self) -> None:
         """While the shard quiesces, let in the calls that are `_awaited`."""
@@ -743,22 +795,16 @@ class Shard:
         """By key: the calls for which an activation of this shard waits.
 
         The calls of other shards that quiesce count too, while another key keeps this shard here. Otherwise two shards could wait
-        for each other. Any other process would crash if its call timed out, so it is served as far as the `Stragglers` allow.
+        for each other. Any other call is served as far as the `Stragglers` allow.
         """
-        queues = ((key, self._unbegun(key)) for key in {call.key for call in self._chained})
-        passing = () if self._stragglers is None else self._stragglers.passing(queues)
         awaited: dict[bytes, list[Message]] = {}
         busy = list(islice(filter(work_of, self.active.values()), 2)) if self._chained else []
         for call in self._chained:
             callers = list(filter(None, map(self._activation_of, call.request.chain)))
             own = (one for one in callers if one.shard is self)
-            if (
-                call in passing
-                or any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in own)
-                or (
-                    any(one.key != call.key for one in busy)
-                    and (any(one.shard.quiescing for one in callers) or self._comes_from_a_drain(call))
-                )
+            if any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in own) or (
+                any(one.key != call.key for one in busy)
+                and (any(one.shard.quiescing for one in callers) or self._comes_from_a_drain(call))
             ):
                 awaited.setdefault(call.key, []).append(call)
         return awaited

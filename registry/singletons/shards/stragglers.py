@@ -5,6 +5,7 @@ So the shard comes to rest.
 """
 
 from collections.abc import Iterable
+from itertools import takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -33,11 +34,14 @@ class Stragglers:
         self._seen: dict[bytes, Seen] = {}
         self._round: dict[bytes, Seen] = {}
         self._slow: set[str] = set()
+        self._barred: set[str] = set()  # the slow methods, and those of the round
         self._first_look = inf
+        self._counts_until = -inf  # see `latest_start`
 
     def look(self, activations: Iterable[Activation], now: float) -> None:
         """The shard has held its messages for a while, and is not at rest."""
         self._first_look = min(self._first_look, now)
+        self._counts_until = now - SLOW_S
         old = {key: one for key, one in self._seen.items() if one.goes_on()}
         self._seen = {
             one.key: old.get(one.key) or Seen(one, message, now)
@@ -49,26 +53,28 @@ class Stragglers:
         if not left:
             self._slow.update(method_of(one.message) for one in self._round.values())
         self._round = left or (self._seen if now == self._first_look else old)
+        self._barred = self._slow.union(method_of(one.message) for one in self._round.values())
 
     def close(self) -> None:
         """Let no further call in."""
-        self._round = {}
+        self._round, self._counts_until = {}, inf
 
     def latest_start(self) -> float:
-        """When the newest message in progress began, of those that were let in."""
-        starts = (one.since for one in self._seen.values() if one.since > self._first_look and one.goes_on())
-        return max(starts, default=-inf)
+        """When the newest message in progress began, of those that were let in.
 
-    def passing(self, waiting: Iterable[tuple[bytes, Iterable[Message]]]) -> set[Message]:
-        """Of the messages that wait for each key, return those that are not slow, and are not behind a slow one."""
-        left, passing = self._left(), set[Message]()
-        slow = self._slow.union(method_of(one.message) for one in left.values())
-        for key, messages in waiting if left else ():
-            for message in () if key in left else messages:
-                if message.request.method in slow:
-                    break
-                passing.add(message)
-        return passing
+        Until the `close`, only slow ones count, because the others never stop coming.
+        """
+        starts = (one.since for one in self._seen.values() if one.goes_on())
+        return max((at for at in starts if self._first_look < at <= self._counts_until), default=-inf)
+
+    def passing(self, key: bytes, waiting: Iterable[Message]) -> set[Message]:
+        """Of the messages that wait for a key, return the calls that are not slow or behind a slow message, and what precedes them."""
+        if key in self._round and self._round[key].goes_on():
+            return set()
+        quick = list(takewhile(lambda one: one.request.method not in self._barred, waiting))
+        while quick and not (quick[-1].origin.waits or quick[-1].request.chain):
+            quick.pop()
+        return set(quick) if quick and any(one.goes_on() for one in self._round.values()) else set()
 
     def _left(self) -> dict[bytes, Seen]:
         return {key: one for key, one in self._round.items() if one.goes_on()}
