@@ -24,7 +24,8 @@ RELEASE = "7c7612ce"
 ENTITIES = 300
 ROUNDS = 3  # of calls to each entity, beside a canary
 SEEDS = 20
-CALM_S = 7.0  # without a start, after which balancing is over
+CALM_S = 7.0  # without a start, after which the next change may follow
+REST_S = 300.0  # for which a singleton stays after a move
 FIRST, SECOND = [f"a{number}" for number in range(5)], [f"b{number}" for number in range(5)]
 
 
@@ -80,6 +81,12 @@ async def _calm(sim: Simulation) -> None:
         await sim.run_for(CALM_S)
 
 
+async def _settle(sim: Simulation) -> None:
+    """Wait for the moves that were put off."""
+    await sim.run_for(REST_S)
+    await _calm(sim)
+
+
 @asynccontextmanager
 async def _rooms(count: int, names: Sequence[str], version: str = "") -> AsyncIterator[Simulation]:
     async def create(node: quorate.Node) -> None:
@@ -105,6 +112,7 @@ async def _deploy(count: int, before: str, after: str, *, in_place: bool = False
                 await _boot(sim, [coming], after)
                 await sim.stop(leaving)
             await _calm(sim)
+        await _settle(sim)
     return [Room.starts.peak * len(FIRST) / count, Room.starts.moves / count]
 
 
@@ -121,11 +129,13 @@ async def _scale(count: int, *, together: bool) -> list[float]:
         for names in steps:
             await _boot(sim, names)
             await _calm(sim)
+        await _settle(sim)
         figures += [load(10), starts.moves / (0.7 * count)]
         starts.moves = 0
         for names in steps:
             await asyncio.gather(*map(sim.stop, names))
             await _calm(sim)
+        await _settle(sim)
         return [*figures, load(3), starts.moves / (0.7 * count)]
 
 

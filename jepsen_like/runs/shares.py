@@ -8,6 +8,7 @@ of new entities. In a rollback that begins balanced, no node has more than 1.5 t
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
+from math import ceil
 from typing import Any
 
 from quorate.jepsen_like.simulation import Simulation
@@ -64,14 +65,16 @@ class Deploys:
         sim = self._sim
         if len(sim.names) < 2 or not await self._all_serve():
             return
-        await sim.start(sim.names[0], self._create_residents(sim.node(sim.names[0])))
         await self.rollout.take(CANARY)
         if await self._all_serve():
             await self._measure_canary()
         await self.rollout.take(ROLL)
         await sim.run_for(AFTER_DRAIN_S + MARGIN_S)  # until the deploy has ended
-        if len(sim.names) > ROLLBACK_FROM and await self._all_serve() and self._is_balanced():
-            await self._measure_rollback()
+        if len(sim.names) > ROLLBACK_FROM and await self._all_serve():
+            # Only now, because singletons that the deploy has moved would need minutes to be balanced again.
+            await sim.start(sim.names[0], self._create_residents(sim.node(sim.names[0])))
+            if self._is_balanced():
+                await self._measure_rollback()
 
     def verdicts(self) -> list[Verdict]:
         if not self._measured:
@@ -106,7 +109,7 @@ class Deploys:
         self._note(f"in the rollback, the fullest node had {peak} of {SINGLETONS} singletons", peak, limit)
 
     def _is_balanced(self) -> bool:
-        return self._fullest() <= FACTOR * SINGLETONS / len(self._sim.names)
+        return self._fullest() <= ceil(FACTOR * SINGLETONS / len(self._sim.names))
 
     def _fullest(self) -> int:
         """Return the most residents that a node has, by its own account."""

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from quorate.registry.records.members import Member
 
-from .choice import Choice, PlacementInput
+from .choice import Balancing, Choice, PlacementInput
 
 Move = tuple[PlacementInput, str | None]
 """A singleton, and the node that it would go to. None: no node could run it."""
@@ -15,7 +15,7 @@ def forecast(members: Mapping[str, Member], singletons: Sequence[PlacementInput]
     """Yield each move, and None after any other step, so that the caller can pause.
 
     The rules are those of the planner. It may meet the singletons in another order, and then chooses other ones for a node, but about
-    as many.
+    as many. Moves that would have to wait (`calm.py`) are included.
     """
     choice = Choice(members)
     for wanted in singletons:
@@ -27,7 +27,7 @@ def forecast(members: Mapping[str, Member], singletons: Sequence[PlacementInput]
         (staying if choice.may_stay(wanted) else leaving).append(wanted)
         yield None
     for wanted in leaving + staying:
-        goal = choice.goal(replace(wanted, owner=None), rebalance=True)
+        goal = choice.goal(replace(wanted, owner=None), Balancing(fills=True))
         if goal == wanted.assigned:
             yield None
         else:

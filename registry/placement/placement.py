@@ -14,7 +14,8 @@ immediately. Running ones move a few at a time:
   because only it knows which of them are busy.
 * Drains and pins come before moves for balance, which wait for a *review* of their group. A group is reviewed `settle_s` after the last
   change that can unbalance it: a change of the members, a removal, the move of a sibling, or the end of a deploy. If the changes continue, it is reviewed
-  after `LONGEST_WAIT` times as long, and nodes that have just joined get nothing.
+  after `LONGEST_WAIT` times as long.
+* A move for balance is *put off* while its singleton rests, or its target is not steady (`calm.py`). The singleton is considered again then.
 * A node that has too many passes new singletons on by itself (`referrals.py`). So an excess moves only when no singleton of its group
   has overfilled that node for `settle_s`. Other moves do not wait for that.
 
@@ -25,12 +26,14 @@ could only move for balance, so it considers them at the review.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from heapq import heappop, heappush
 from itertools import islice, takewhile
 
 from quorate.core import record
 from quorate.registry.records.members import Member
 
-from .choice import Choice, GroupKey, Pair, Place, PlacementInput
+from .calm import Calm
+from .choice import Balancing, Choice, GroupKey, Pair, Place, PlacementInput
 
 MAX_MOVES = 8
 SETTLE_S = 5.0  # so that a cluster in trouble recovers first
@@ -39,6 +42,7 @@ ONE_IN = 500  # of all singletons may move between two nodes at a time, if that 
 PATIENCE_S = 3.0
 PARTITION_PATIENCE = 4  # times as long, because a partition may have to stop thousands of entities
 SLICE = 200  # singletons considered in one go: a few milliseconds
+RECALLED = 1000  # moves that were put off, in one go
 SLICE_NODES = 20  # with more nodes than this, a slice is smaller, because a choice may compare all nodes
 
 
@@ -86,7 +90,7 @@ class _Reviews:
 
 class Planner:
     """Finds the assignments to write, a slice at a time. `look` reads a singleton, or returns None if it is
-    not wanted any more.
+    not wanted any more. The caller keeps `calm` up to date, also while it plans nothing.
     """
 
     def __init__(
@@ -103,7 +107,9 @@ class Planner:
         self._choice = Choice({})
         self._slice = SLICE
         self._reviews = _Reviews(settle_s)
-        self._steady_at: dict[str, float] = {}  # when each node has been a member for `settle_s`
+        self.calm = Calm(settle_s)
+        self._put_off: dict[bytes, float] = {}  # until when
+        self._recalls: list[tuple[float, bytes]] = []  # the same as a heap, with outdated entries
         self._due: dict[bytes, None] = {}  # singletons to consider
         self._rest: list[bytes] = []  # those to consider because the members have changed
         self._unbalanced: list[bytes] = []  # the same, at each review of all groups
@@ -113,8 +119,8 @@ class Planner:
         # Moves that count, and until when; the oldest first. Those of singletons, and those of partitions.
         self._counted: tuple[dict[bytes, float], ...] = ({}, {})
         self._counts: Counter[Pair] = Counter()
-        # Moves that wait, by urgency: first those for drains and pins, then those for balance.
-        self._waiting: tuple[dict[Pair, dict[bytes, None]], ...] = ({}, {})
+        # Moves that wait, by urgency: first those for drains and pins, then those for balance, and last those of singletons that rest.
+        self._waiting: tuple[dict[Pair, dict[bytes, None]], ...] = ({}, {}, {})
         self._queued: dict[bytes, tuple[int, Pair]] = {}  # where in `_waiting` a singleton is
         self._excess: set[bytes] = set()  # singletons that move now, but only if their node is still too full
         self._crowds: dict[Place, tuple[float, dict[bytes, None]]] = {}  # until when they wait, in order
@@ -127,17 +133,13 @@ class Planner:
         self._choice = Choice(self._members, self._choice)
         self._slice = max(1, SLICE * SLICE_NODES // max(len(members), SLICE_NODES))
         self._reviews.changed(None, now)
-        self._steady_at = {node: self._steady_at.get(node, now + self._settle_s) for node in members}
+        self._put_off, self._recalls = {}, []  # the review finds them again
         self._unplaced = {}
         names = list(names)
         if self._max_moves:
             self._move_limit = max(self._max_moves, len(names) // ONE_IN)
         self._uncounted, self._unbalanced = names, names.copy()
         self._rest = [*self._queued, *self._moves]  # some may not be wanted any more
-
-    def review_only(self, names: Iterable[bytes]) -> None:
-        """The last change of the members cannot have unbalanced any other singletons."""
-        self._unbalanced = list(names)
 
     def changed(self, name: bytes) -> None:
         """The spec, the assignment or the owner of a singleton has changed, or an assignment was not written."""
@@ -155,6 +157,7 @@ class Planner:
             return []
         self._begin_reviews(now)
         self._recall_crowds(now)
+        self._recall_put_off(now)
         due = list(islice(self._due, self._slice))
         for name in due:
             del self._due[name]
@@ -194,7 +197,7 @@ class Planner:
         partition = wanted is not None and wanted.partition
         self._count(name, wanted.on_its_way if wanted is not None else None, now, partition=partition)
         self._regroup(choice.forget(name) if wanted is None else choice.count(wanted, wanted.assigned), now)
-        goal = None if wanted is None else choice.goal(wanted, rebalance=rebalance)
+        goal = None if wanted is None else self._goal(wanted, now, fills=rebalance)
         self._unplaced.pop(name, None)
         if was_at is not None and was_at != choice.place(name):
             self._offer_room(was_at[1])
@@ -212,7 +215,7 @@ class Planner:
                 self._add_to_crowd(name, now, was_at)
                 return None
             if not holder.stopping and (pair != room or (not urgent and None in self._reviews)):
-                self._queue(name, 0 if urgent else 1, pair)
+                self._queue(name, 0 if urgent else 2 if now < self.calm.rests_until(name) else 1, pair)
                 if is_excess:
                     self._excess.add(name)
                 return None
@@ -235,11 +238,39 @@ class Planner:
 
     def _begin_reviews(self, now: float) -> None:
         for key in self._reviews.due(now):
-            if key is not None:
-                self._rest += self._choice.review(key)
-                continue
-            self._choice.unsteady = {node for node, at in self._steady_at.items() if now < at}
-            self._rest += self._unbalanced
+            self._rest += self._unbalanced if key is None else self._choice.review(key)
+
+    # Moves that are put off
+
+    def _goal(self, wanted: PlacementInput, now: float, *, fills: bool) -> str | None:
+        """Where a singleton should run now. If only the calm keeps it where it is, its move is put off."""
+        name, choice = wanted.name, self._choice
+        goal = choice.goal(wanted, Balancing(fills))
+        if goal is None or goal == wanted.assigned or wanted.assigned is None or not choice.may_stay(wanted):
+            return goal
+        rests_until, closed = self.calm.rests_until(name), self.calm.closed_to(wanted.assigned, now)
+        if now >= rests_until and goal not in closed:
+            return goal
+        calm_goal = choice.goal(wanted, Balancing(fills, now < rests_until, closed))
+        if calm_goal != goal:
+            choice.owed[goal] = None
+        if calm_goal == wanted.assigned:
+            until = min(at for at in (rests_until, *closed.values()) if now < at)
+            if self._put_off.get(name) != until:
+                self._put_off[name] = until
+                heappush(self._recalls, (until, name))
+        return calm_goal
+
+    def _recall_put_off(self, now: float) -> None:
+        if not (self._put_off or self._rest or self._queued or None in self._reviews):
+            self._choice.owed.clear()
+        for _ in range(RECALLED):
+            if not self._recalls or now < self._recalls[0][0]:
+                return
+            until, name = heappop(self._recalls)
+            if self._put_off.get(name) == until:
+                del self._put_off[name]
+                self._rest.append(name)
 
     # Nodes that have too many
 
@@ -320,6 +351,6 @@ class Planner:
                     assign = self._consider(name, now, rebalance=self._may_fill(name), room=pair)
                     if assign is not None:
                         found.append(assign)
-            if quiet or pair not in self._waiting[1]:
+            if quiet or not any(pair in waiting for waiting in self._waiting[1:]):
                 del self._open[pair]
         return found

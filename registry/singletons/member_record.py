@@ -156,6 +156,7 @@ class MemberRecord:
             immovable=frozenset(
                 name for name, one in node.exports.servers().items() if getattr(one, "movable", True) is False
             ),
+            loops=frozenset(name for name, one in node.exports.servers().items() if description_of(one).runs),
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),

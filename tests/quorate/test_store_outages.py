@@ -11,6 +11,7 @@ import quorate
 from quorate.consensus import session_keeper
 from quorate.integrations.tenure import compete
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.placement import calm
 from tests.models import Nothing
 from tests.quorate.durable.stores.support import Database
 from tests.support import run
@@ -153,7 +154,9 @@ def test_an_outage_is_no_reason_to_balance(store, options):
 
 
 @pytest.mark.long
-def test_a_node_that_joined_just_before_an_outage_still_gets_its_share():
+def test_a_node_that_joined_just_before_an_outage_still_gets_its_share(monkeypatch):
+    monkeypatch.setattr(calm, "REST_S", 20.0)
+
     async def main():
         async with cluster() as sim:
             await sim.stop("n3")
@@ -162,7 +165,7 @@ def test_a_node_that_joined_just_before_an_outage_still_gets_its_share():
             sim.restart("n3")
             await (await sim.up("n3")).ready()
             await outage(sim, 8)
-            await sim.run_for(15)
+            await sim.run_for(calm.REST_S + 15)
             assert "n3" in await owners(sim, refs)
 
     simulate(main)

@@ -21,6 +21,7 @@ from quorate import (
     child,
 )
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.placement import calm
 
 from .test_named_bugs import Named, Owner, cut_between, register
 
@@ -324,7 +325,7 @@ def test_a_rebalance_ends_although_the_new_node_dies_in_it_and_starts_again() ->
             sim.crash("n4")
             await sim.run_for(0.5)
             sim.restart("n4")
-            await sim.run_for(15)
+            await sim.run_for(calm.STEADY_S + 15)
             assert all(one.owner == one.assigned for one in sim.node("n1").singletons.status())
             assert owners(sim).count("n4") >= 8 and await counts(refs) == [1] * 40
 
@@ -332,8 +333,9 @@ def test_a_rebalance_ends_although_the_new_node_dies_in_it_and_starts_again() ->
 
 
 @pytest.mark.long
-def test_a_rolling_deploy_in_place_moves_nothing_back_before_its_end() -> None:
+def test_a_rolling_deploy_in_place_moves_nothing_back_before_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """akka#27367: shards were rebalanced to nodes that were about to be stopped."""
+    monkeypatch.setattr(calm, "REST_S", 40.0)
 
     async def main() -> None:
         async with Simulation(seed=5, nodes=3, exports=[Tally]) as sim:
@@ -346,7 +348,9 @@ def test_a_rolling_deploy_in_place_moves_nothing_back_before_its_end() -> None:
                 sim.configure(short, version="2")
                 sim.restart(short)
                 await sim.run_for(9)
-                assert len(Tally.starts) == had + (10 if short == "n3" else 0)
+                assert len(Tally.starts) == had
+            await sim.run_for(calm.REST_S)
+            assert len(Tally.starts) == had + 10
             refs = [await sim.node("n1").singleton(Name(Tally, number)) for number in range(30)]
             assert await counts(refs) == [1] * 30
 

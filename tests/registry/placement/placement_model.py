@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from math import ceil
 
+from quorate.registry.placement.calm import REST_S
 from quorate.registry.placement.choice import FACTOR, Pair, PlacementInput
 from quorate.registry.placement.placement import (
     LONGEST_WAIT,
@@ -45,6 +46,7 @@ class World:
         for name, wanted in self.singletons.items():
             if wanted.owner not in self.members:
                 self._set(replace(wanted, owner=None), name)
+        self.planner.calm.members_changed(self.members, self.now, lambda node: self.loads()[node] > 0)
         self.planner.members_changed(self.members, self.singletons, self.now)
 
     def change(self, name: bytes, wanted: PlacementInput | None) -> None:
@@ -56,6 +58,8 @@ class World:
         self.planner.changed(name)
 
     def _set(self, wanted: PlacementInput, name: bytes) -> None:
+        if name in self.singletons and self.singletons[name].owner not in (None, wanted.owner):
+            self.planner.calm.moved(name, self.now)
         self.singletons[name] = wanted
         pair = wanted.on_its_way
         if pair is None:
@@ -166,6 +170,14 @@ class World:
             self.now += SETTLE_S
             assert self.revision - before <= 5 * len(self.singletons), "the singletons do not come to rest"
         return self.revision - before
+
+    def finish_calmly(self) -> int:
+        """`finish`, also with the moves that are put off."""
+        count = self.finish()
+        for _ in range(4):
+            self.now += REST_S
+            count += self.finish()
+        return count
 
     def loads(self) -> Counter[str | None]:
         return Counter(wanted.assigned for wanted in self.singletons.values())

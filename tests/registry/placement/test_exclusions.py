@@ -7,7 +7,7 @@ import pytest
 from quorate.core import QuorateError, Ref
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.registry import Name, Singleton
-from quorate.registry.placement import exclusions
+from quorate.registry.placement import calm, exclusions
 from quorate.registry.placement.exclusions import AT_ONCE, FIRST_S, FORGET_S, LONGEST_S, TRIES, Exclusions
 
 A, B = ("a", 1), ("b", 1)
@@ -92,6 +92,7 @@ async def places(refs: list[Ref[Picky]]) -> list[str]:
 @pytest.fixture
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exclusions, "FIRST_S", 10.0)
+    monkeypatch.setattr(calm, "REST_S", 10.0)
 
 
 @pytest.mark.long

@@ -112,7 +112,7 @@ def test_the_planner_keeps_the_rules_misses_nothing_and_comes_to_rest(
         play(world, event)
         world.settle()
         world.check_done()
-    world.finish()
+    world.finish_calmly()
 
 
 @pytest.mark.long
@@ -130,7 +130,7 @@ def test_loads_end_up_bounded_and_siblings_apart(
     for node, now in changes:
         world.finish()
         world.change_members({node: now and replace(now, exports=frozenset(KINDS))})
-    world.finish()
+    world.finish_calmly()
     world.check_balance()
 
 
@@ -170,7 +170,7 @@ def test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once(node
         world.change_members({node: replace(world.members[node], draining=True)})
         moves += world.finish()
         world.change_members({node: None})
-    assert moves + world.finish() == len(world.singletons)
+    assert moves + world.finish_calmly() == len(world.singletons)
     world.check_balance()
 
 
@@ -184,6 +184,7 @@ def test_after_a_deploy_in_place_the_last_node_gets_its_share() -> None:
         ):
             world.change_members({node: now})
             world.finish()
+    world.finish_calmly()
     assert world.loads()["e"] == 100
 
 
