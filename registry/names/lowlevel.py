@@ -10,7 +10,9 @@ from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
 
 from .available import AvailableNames
+from .claim import ClaimCounts
 from .name_ref import NameRouter
+from .registration import Scope
 from .singleton_names import SingletonNames
 from .strong import StrongNames
 
@@ -36,6 +38,10 @@ class RegistryLowLevel[R]:
     def lost_count(self) -> int:
         """For the harness: how many strong claims this node has lost."""
         return self.strong.lost_count
+
+    def claim_counts(self) -> dict[Scope, ClaimCounts]:
+        """For metrics: this node's claims in all namespaces, with its locks. It examines none of them."""
+        return {"strong": self.strong.claim_counts(), "available": self.available.claim_counts()}
 
     def row_count(self) -> int:
         """How many memberships and available names this node keeps, its own and copies."""

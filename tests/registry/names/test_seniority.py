@@ -80,6 +80,7 @@ async def test_a_wrong_clock_locks_no_device_out(sim: Simulation, scope: Scope) 
         await sim.run_for(0.02)
     sim.jump("n2", -2 * HOURS_S)
     assert (await claim_on(sim, "n2", scope=scope, replace=True)).valid()
+    assert sim.node("n2").registry.lowlevel.claim_counts()[scope] == (1, 2, 0)
 
 
 @both_scopes
@@ -122,6 +123,7 @@ async def test_after_a_partition_the_later_replacement_keeps_an_available_name(
     sim.heal()
     await sim.run_for(3)
     assert newer.valid() and not older.valid()
+    assert sim.node(order[0]).registry.lowlevel.claim_counts()["available"] == (0, 0, 1)
 
 
 @pytest.mark.parametrize("replace", [False, True])
