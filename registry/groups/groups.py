@@ -43,7 +43,7 @@ from quorate.registry.records.keys import (
 from .fanout import LOAD, Fanout, Receiver, WhenBehind
 from .group_machine import Row
 from .listing import is_listed, listed
-from .members import Group, GroupMember, GroupMembers, seen_member
+from .members import Group, GroupMember, GroupMembers, MemberReader
 from .picking import pick_any, pick_by
 from .replicator import PATIENCE_S, Replicator
 from .ties import Ties
@@ -78,12 +78,13 @@ class Groups:
         self._ties = Ties(self._kernel, replicator, self._fanout)
         self._watches = GroupWatches(self._kernel, replicator, tasks)
         self._namespace = ""
-        self._name_prefix = b""  # of the encoded names in it
+        self._reader = MemberReader(self._kernel, replicator.metadata_of, "")
 
     def in_namespace(self, namespace: str) -> Self:
         """For `Node.namespace`."""
         groups = copy(self)
-        groups._namespace, groups._name_prefix = namespace, encode_prefix("", namespace)
+        groups._namespace = namespace
+        groups._reader = MemberReader(self._kernel, self._replicator.metadata_of, namespace)
         return groups
 
     def close(self) -> None:
@@ -129,11 +130,12 @@ class Groups:
             raise ConfigError(f"when_behind must be one of {get_args(WhenBehind)}, not {when_behind!r:.100}")
         if isinstance(group, Group):
             group.check(metadata)
-        key, data = self._key(group), self._replicator.encode_metadata(metadata)
+        key = self._key(group)
+        data = b"" if metadata is None else self._replicator.encode_metadata(metadata)
         claim = None
         if isinstance(process, quorate.Claim):
             claim, process = process, process.pid
-            if not claim.key.startswith(NAMES + self._name_prefix):
+            if not claim.key.startswith(NAMES + self._reader.prefix):
                 raise ConfigError(
                     f"the name {claim.name!r} is not in the namespace {self._namespace!r}; register it with that registry"
                 )
@@ -191,7 +193,7 @@ class Groups:
             rows = filter(self._is_listed, replicator.own.groups.get(key, {}).values())
         else:
             rows = listed(replicator.visible, key, self._kernel.has_ended)
-        members: GroupMembers[Any, Any] = GroupMembers(map(self._member, rows))
+        members: GroupMembers[Any, Any] = GroupMembers(map(self._reader.member, rows))
         members.complete = local or replicator.is_complete()
         return members
 
@@ -222,7 +224,7 @@ class Groups:
 
         With `completeness`, a change without `before` and `now` says that the watch's attribute `complete` has changed.
         """
-        return GroupChanges(self._watches, self._key(group), self._member, completeness)
+        return GroupChanges(self._watches, self._key(group), self._reader.member, completeness)
 
     async def sync(self, *, timeout_s: float | None = 5.0) -> list[str]:
         """Wait until this node sees all joins, leaves and available names that other nodes had before the call.
@@ -398,7 +400,8 @@ class Groups:
 
     def _key(self, group: AnyGroup) -> bytes:
         self._replicator.use()
-        return encode_name(qualified(self._namespace, _term(group)))
+        term = group if type(group) is str else _term(group)
+        return encode_name(qualified(self._namespace, term) if self._namespace else term)
 
     def _key_for(self, group: AnyGroup, message: object) -> bytes:
         if isinstance(group, Topic) and not group.accepts(message):
@@ -419,18 +422,6 @@ class Groups:
             for rows in self._replicator.visible
             if rows.node == pid.node
         )
-
-    def _member(self, row: Row) -> GroupMember[Any, Any]:
-        metadata = self._replicator.metadata_of(row) if row.metadata else None
-        return seen_member(self._kernel, row.pid, metadata, self._name_of(row) if row.name else None)
-
-    def _name_of(self, row: Row) -> object:
-        try:
-            name = decode_name(row.name)
-        except DecodeError as error:  # from a faulty peer
-            return error
-        is_inside = self._namespace and row.name.startswith(self._name_prefix)
-        return unqualified(self._namespace, name) if is_inside else name
 
 
 def _term(group: AnyGroup) -> object:

@@ -1,12 +1,17 @@
 """Typed groups, and their members as a program sees them."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, TypeVar, cast
 
-from quorate.core import GenServer, Kernel, Pid, Ref, record
+from quorate.core import DecodeError, GenServer, Kernel, Pid, Ref, record
+from quorate.registry.records.keys import decode_name, encode_prefix, unqualified
 
+from .group_machine import Row
 from .topic import GroupName, is_of_kind
 
+S = TypeVar("S", bound=GenServer, default=Any)
+M = TypeVar("M", default=object)
 S_co = TypeVar("S_co", bound=GenServer, covariant=True, default=Any)
 M_co = TypeVar("M_co", covariant=True, default=object)
 
@@ -49,6 +54,8 @@ class GroupMember(_Seen, Generic[S_co, M_co]):
     `name` is the name to whose claim the membership is tied, or None.
     """
 
+    _quorate_name = "quorate.registry.groups.groups.GroupMember"  # on the wire and on disk, as released
+
     pid: Pid
     metadata: M_co = cast("M_co", None)
     name: Any = None
@@ -67,14 +74,33 @@ class GroupMember(_Seen, Generic[S_co, M_co]):
         return type(self), (self.pid, self.metadata, self.name)
 
 
-def seen_member(kernel: Kernel, pid: Pid, metadata: object, name: object) -> GroupMember[Any, Any]:
-    """A member that has a `ref`."""
-    member: Any = GroupMember(pid, metadata, name)
-    member._kernel = kernel
-    return member  # type: ignore[no-any-return]
+class MemberReader:
+    """Makes members of rows, for one namespace of one node."""
+
+    def __init__(self, kernel: Kernel, metadata_of: Callable[[Row], object], namespace: str) -> None:
+        self.prefix = encode_prefix("", namespace)  # of the encoded names in the namespace
+        self._kernel = kernel
+        self._metadata_of = metadata_of
+        self._namespace = namespace
+
+    def member(self, row: Row) -> GroupMember[Any, Any]:
+        member = GroupMember(
+            row.pid, self._metadata_of(row) if row.metadata else None, self._name(row) if row.name else None
+        )
+        seen: _Seen = member  # which is not frozen
+        seen._kernel = self._kernel
+        return member
+
+    def _name(self, row: Row) -> object:
+        try:
+            name = decode_name(row.name)
+        except DecodeError as error:  # from a faulty peer
+            return error
+        is_inside = self._namespace and row.name.startswith(self.prefix)
+        return unqualified(self._namespace, name) if is_inside else name
 
 
-class GroupMembers(list[GroupMember[S_co, M_co]]):
+class GroupMembers(list[GroupMember[S, M]]):
     """A list of members, which says whether it has all. In a message, it becomes a plain list."""
 
     _quorate_sent_as_list: ClassVar[bool] = True

@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from enum import Enum
 from typing import Any, assert_type
 
-from quorate import Name, Node, Singleton, SyncClient, Topic, Topology, asgi, start
+from quorate import Group, GroupMember, Name, Node, Singleton, SyncClient, Topic, Topology, asgi, start
 from quorate.consensus import KeyValue
 from quorate.core import (
     STATE_TIMEOUT,
@@ -305,6 +305,23 @@ async def names_and_groups(node: Node, counter: Ref[Counter]) -> None:
     async with node.groups.subscribe(topic) as numbers:
         assert_type(await anext(numbers), int)
     node.groups.publish(topic, "one")  # type: ignore[misc]
+
+
+async def typed_groups(node: Node, counter: Ref[Counter]) -> None:
+    online = Group(Counter, "online", metadata=str)
+    node.groups.join(online, await node.registry.register("c", counter), metadata="ada")
+    members = node.groups.members(online)
+    assert_type(members.complete, bool)
+    assert_type(members[0].ref, Ref[Counter])
+    assert_type(members[0].metadata, str)
+    assert_type(node.groups.members(Group(Counter, "g"))[0].metadata, object)
+    assert_type(node.groups.pick(online, by=1), Ref[Counter] | None)
+    assert_type(await node.namespace("shop").groups.pick_least_loaded(online), Ref[Counter] | None)
+    async with node.groups.watch(online) as changes:
+        assert_type((await anext(changes)).now, GroupMember[Counter, str] | None)
+    plain: list[GroupMember] = node.groups.members("g")
+    plain.append(GroupMember(counter.pid, "ada"))
+    plain.append(GroupMember(counter.pid))
 
 
 def without_a_loop() -> None:
