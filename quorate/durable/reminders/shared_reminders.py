@@ -188,7 +188,11 @@ class Reminders(OwnWrites):
                 self._put(one.key, one.name, later)
 
     def _change(self, key: bytes, changes: Callable[[], Changed]) -> Pending[None]:
+        loading = self._loading
+
         async def attempt() -> None:
+            if loading is not None:
+                await loading.result()  # it has ended, but without the stored ones `changes` would be wrong
             if new := changes():
                 parts = {pack([key, name]): one.encode(name) if one else None for name, one in new.items()}
                 await self._owned.save_reminders(parts)

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import quorate
+from quorate.durable.stores.owned import Owned
 from quorate.jepsen_like import Simulation, simulate
 
 
@@ -71,3 +72,17 @@ def test_the_first_reminders_of_a_node_keep_their_order_although_its_executor_is
             ]
 
     assert asyncio.run(main()) == ([] if cancels else [4])
+
+
+def test_no_reminder_is_set_if_the_stored_ones_cannot_be_read(monkeypatch):
+    async def refuse(_):
+        raise quorate.StateUnavailable("unreadable")
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, exports=[Alarm]) as sim:
+            alarm = await sim.node("n1").singleton(quorate.Name(Alarm, "a"))
+            with pytest.raises(quorate.QuorateError, match="unreadable"):
+                await alarm.call(Alarm.arm, 1)
+
+    monkeypatch.setattr(Owned, "load_reminders", refuse)
+    simulate(main)
