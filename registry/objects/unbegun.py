@@ -5,6 +5,9 @@ these coroutines until they begin. One that has not begun, and that nobody else 
 returned, or given to a task, is not.
 
 A dropped coroutine stays here until its object has ended. So no later answer of that object leaves either.
+
+The count of references never chooses what is stored. It can only fail a message whose effect is certainly lost, where a warning would leave that
+message acknowledged. A count that is too high leaves the case to Python's own warning.
 """
 
 import sys
