@@ -161,15 +161,26 @@ class Scene:
         return {key: Reading(*reading) for key, reading in found.items()}
 
     async def settled(self, quiet_s: float = QUIET_S) -> None:
-        """Wait until every node runs counters and none has moved for a while. After a restart, some move to the node."""
-        self.note("waiting until the counters have moved to their places")
-        before: dict[str, str] = {}
+        """Give every node its share of the counters, and wait until none has moved for a while.
+
+        Balancing would take minutes for that after a fault.
+        """
+        self.note("spreading the counters over the nodes")
+        via, before = self.nodes[0], dict[str, str]()
         while True:
-            places = {key: one.node for key, one in (await self.read(self.nodes[0])).items()}
-            if places == before and {*places.values()} == {*self.nodes}:
+            places = {key: one.node for key, one in (await self.read(via)).items()}
+            if moves := _to_shares(places, self.nodes):
+                await asyncio.gather(*(self._move(via, key, places[key], to) for key, to in moves.items()))
+            elif places == before:
                 return
-            before = places
+            before = places | moves
             await self.cluster.context.sleep(quiet_s)
+
+    async def _move(self, via: str, key: str, source: str, target: str) -> None:
+        on = self.cluster.context.on
+        await on(via, self.demo.move, key, target)
+        await self.read(via, [key], not_on=source)
+        await on(via, self.demo.move, key, None)
 
     # -- names ---------------------------------------------------------------------------------------------
 
@@ -201,3 +212,14 @@ class Scene:
                     f"{name} was registered with the fence {self.fences[name]}, but they find {seen}",
                 )
         return True, f"{len(views) * len(NAMES):,} linearizable look-ups from {len(views)} nodes"
+
+
+def _to_shares(places: dict[str, str], nodes: Sequence[str]) -> dict[str, str]:
+    """The counters to move so that the loads are even, each with its target."""
+    moved = dict(places)
+    while True:
+        loads = Tally(moved.values())
+        emptiest, fullest = min(nodes, key=loads.__getitem__), max(nodes, key=loads.__getitem__)
+        if loads[fullest] - loads[emptiest] <= 1:
+            return {key: node for key, node in moved.items() if node != places[key]}
+        moved[next(key for key, node in moved.items() if node == fullest)] = emptiest

@@ -135,8 +135,9 @@ class Demo(Workload):
 
         return await for_each(keys, read_one)
 
-    async def move(self, context: RunContext, node: str, key: str, to: str) -> None:
-        await context.node(node).singletons.move(Name(Counter, key), context.full(to))
+    async def move(self, context: RunContext, node: str, key: str, to: str | None) -> None:
+        """Pin a counter to a node, or with None, unpin it."""
+        await context.node(node).singletons.move(Name(Counter, key), to and context.full(to))
 
     async def _counter(self, context: RunContext, node: str, key: str) -> Ref[Counter]:
         if key not in self._counters:
