@@ -114,6 +114,7 @@ class Rows:
         self.order = SortedKeys()  # of `names`
         self.groups: dict[bytes, dict[int, Row]] = {}  # by the serials of the members
         self.tied: dict[bytes, dict[bytes, tuple[Row, ...]]] = {}  # those of them that have a name, by that
+        self.member_count = 0  # in all groups
         self._indexes: dict[bytes, Index] = {}
 
     def index_of(self, key: bytes) -> Index:
@@ -147,7 +148,8 @@ class Rows:
                 self.order.add(row.key)
             self.names[row.key] = row
             return
-        members, serial = self.groups.setdefault(row.key, {}), row.pid.serial
+        members, serial = self.groups.get(row.key) or self.groups.setdefault(row.key, {}), row.pid.serial
+        self.member_count += serial not in members
         if serial in members:
             self._untie(members[serial])
         elif row.key in self._indexes:
@@ -165,7 +167,9 @@ class Rows:
             self.order.remove(row.key)
             return
         members = self.groups[row.key]
-        self._untie(members.pop(row.pid.serial))
+        self.member_count -= 1
+        if (present := members.pop(row.pid.serial)).name:
+            self._untie(present)
         if not members:
             del self.groups[row.key]
             self._indexes.pop(row.key, None)

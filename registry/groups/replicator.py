@@ -186,7 +186,8 @@ class Replicator:
 
     def own_row(self, key: bytes, pid: Pid) -> Row | None:
         """The row of a member of a group."""
-        row = self.own.groups.get(key, {}).get(pid.serial)
+        members = self.own.groups.get(key)
+        row = None if members is None else members.get(pid.serial)
         return row if row is not None and row.pid == pid else None
 
     def add(

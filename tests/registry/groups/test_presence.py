@@ -369,4 +369,4 @@ def test_a_copy_that_is_filled_again_ends_with_one_row_for_each_name() -> None:
     own.add(b"g", Pid("a", 1, 1), name=b"y", rank=2)
     copy.apply(own.page(Cursor()))
     copy.sweep(10)
-    assert copy.tied == own.tied
+    assert copy.tied == own.tied and copy.member_count == own.member_count == 1
