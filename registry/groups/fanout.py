@@ -123,9 +123,9 @@ class Fanout:
         receiver.next_number = group.next_number
         if description_of(type(getattr(receiver.cell, "server", None))) is not NO_SINGLETON:
             receiver.copy, group.has_objects = partial(detached, self._kernel), True
-        known = group.by_serial.setdefault(receiver.cell.pid.serial, receiver)
-        known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
-        known.method = receiver.method or known.method
+        if (known := group.by_serial.setdefault(receiver.cell.pid.serial, receiver)) is not receiver:
+            known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
+            known.method = receiver.method or known.method
         group.receivers = ()
 
     def method_of(self, key: bytes, member: Pid) -> str:

@@ -201,7 +201,8 @@ class OwnRows(Rows):
     @property
     def cursor(self) -> Cursor:
         """That of a copy that is up to date."""
-        return Cursor(self.creation, self._revision, self._forgotten + len(self._removed))
+        fields = self.creation, self._revision, self._forgotten + len(self._removed)
+        return tuple.__new__(Cursor, fields)  # twice as fast as `Cursor(...)`
 
     def size(self) -> int:
         """The number of rows. Those that have changed count twice."""

@@ -130,10 +130,11 @@ class Groups:
             raise ConfigError(f"when_behind must be one of {get_args(WhenBehind)}, not {when_behind!r:.100}")
         if isinstance(group, Group):
             group.check(metadata)
-        key = self._key(group)
+        term = group if type(group) is str else _term(group)
+        key = self._key_of(term)
         data = b"" if metadata is None else self._replicator.encode_metadata(metadata)
         claim = None
-        if isinstance(process, quorate.Claim):
+        if not isinstance(process, Ref) and isinstance(process, quorate.Claim):
             claim, process = process, process.pid
             if not claim.key.startswith(NAMES + self._reader.prefix):
                 raise ConfigError(
@@ -142,7 +143,7 @@ class Groups:
             if self._has_exited_here(process):  # a replacement may come right after `register`
                 return
         cell = local_cell(self._kernel, process)
-        receiver = Receiver(cell, _term(group), backlog, when_behind, method)
+        receiver = Receiver(cell, term, backlog, when_behind, method)
         if (
             claim is None
             and cell.pid.serial in self._ties.by_serial
@@ -399,8 +400,10 @@ class Groups:
     # Internal
 
     def _key(self, group: AnyGroup) -> bytes:
+        return self._key_of(group if type(group) is str else _term(group))
+
+    def _key_of(self, term: object) -> bytes:
         self._replicator.use()
-        term = group if type(group) is str else _term(group)
         return encode_name(qualified(self._namespace, term) if self._namespace else term)
 
     def _key_for(self, group: AnyGroup, message: object) -> bytes:

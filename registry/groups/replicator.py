@@ -237,8 +237,9 @@ class Replicator:
             self._answer_due = True
             self._tasks.start(self._answer_waiting())
         self.far.rows_changed()
+        rows = (row,)
         for listener in self.name_listeners if row.generation else self.group_listeners:
-            listener.rows_changed(self.own, (row,))
+            listener.rows_changed(self.own, rows)
 
     # Serving other nodes
 
