@@ -1,4 +1,4 @@
-"""The commands `whereis` and `release`."""
+"""The commands `whereis` and `release`, and the count of `names`."""
 
 import shlex
 from collections.abc import Mapping
@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from quorate.core import ConfigError
+from quorate.core import ConfigError, RemoteError
 from quorate.operations.ages import age_text
 
 from . import connect, output
@@ -98,6 +98,17 @@ def release(
     output.say(f"{name} was released: the claim of {holder} with fence {seen} has ended")
     if force and entry["lock"] is not False:
         output.say("its block may still run, until you stop that process")
+
+
+def count_names(prefix: str, at: At, access: Access) -> object:
+    try:
+        return connect.ask(at, "count_names", prefix, access=access)
+    except RemoteError as error:
+        if "has no operation" not in error.text:
+            raise
+        raise ConfigError(
+            "the node runs Quorate 0.7.0 or older, which cannot count names. Ask a newer node, or omit --count"
+        ) from error
 
 
 def _look_up(name: str, at: At, access: Access, remark: str = "") -> Found:

@@ -33,6 +33,7 @@ GROUPS = {
         "names": "List the names in the cluster, with their owners.",
         "whereis": "Show which process has a name, and which wait for it.",
         "release": "Free a stuck name or lock.",
+        "shed": "End claims at a rate, so that devices reconnect elsewhere.",
         "once": "Run a command while no other copy runs it, or on a schedule.",
         "processes": "List processes of a node, the longest mailboxes first.",
         "process": "Show what a process is doing, and what it waits for.",

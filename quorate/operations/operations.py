@@ -68,6 +68,8 @@ class Operations:
         node.lowlevel.admin.add("status", self._status)
         node.lowlevel.admin.add("troubles", self._troubles)
         node.lowlevel.admin.add("names", self._names)
+        node.lowlevel.admin.add("count_names", self._count_names)
+        node.lowlevel.admin.add("shed", self._shed)
         node.lowlevel.admin.add("whereis", self._whereis)
         node.lowlevel.admin.add("release", self._release)
         node.lowlevel.admin.add("singletons", self._singletons)
@@ -212,6 +214,16 @@ class Operations:
             self._parts.store, self._node.lowlevel.kernel.codec, str(prefix), after
         )
         return {"names": [inspection.listed(one) for one in page], "after": after}
+
+    async def _count_names(self, prefix: Any) -> object:
+        return await self._parts.registry.count(prefix)
+
+    async def _shed(self, args: Any) -> object:
+        from .shed import ShedStep
+
+        prefix, limit, is_first, with_total = args
+        step = ShedStep(self._node, self._parts.registry, prefix, int(limit))
+        return await step.take(is_first=is_first, with_total=with_total)
 
     async def _is_singleton(self, name: object) -> bool:
         """Asks the store, because this node's copy may lack the name that would make a command ambiguous."""
