@@ -76,6 +76,8 @@ GAUGES = {
     "save_overdue_seconds": "By how much the oldest unsaved change is older than the longest period of saves among the node's classes: 5 s, or a `copy_every_s`.",
     "states_parked": "The number of states that are parked on the node, and may have acknowledged changes. A shard of entities counts as one.",
     "states_dropped_lately": "States dropped in the whole cluster, also by nodes that have stopped, until an hour after the last drop for that reason.",
+    "names": "The number of names that processes and locks on the node hold.",
+    "group_members": "The number of memberships that processes on the node have in groups and topics.",
     "lock_longest_hold_seconds": "For how long the oldest lock in the cluster has been held; 0 if none is held.",
     "lock_longest_wait_seconds": "For how long the oldest waiter for a lock in the cluster has waited; 0 if none waits.",
     "troubles": "The number of things that keep failing in the cluster, up to 50.",
@@ -109,6 +111,8 @@ COUNTERS = {  # since the node was opened; those of lanes since the link was mad
     "supervisor_restarts": "How often a supervisor on the node has decided to restart a child.",
     "session_losses": "Sessions that the node has lost.",
     "session_resumptions": "Waits for the store after which the node has kept its session.",
+    "claims_replaced": "Claims of the node that a registration with `replace=True` has ended.",
+    "claims_lost": "Claims that the node has lost with its lease, or in a conflict. A drain or a release does not count.",
     "ownership_changes": "How often a singleton or shard of the cluster has lost or changed its owner.",
     "states_dropped": "States that the node has dropped although they may have had unsaved changes, by the reason.",
     "job_runs": "Runs of jobs that have ended on the node, or that it has found interrupted.",
@@ -319,9 +323,18 @@ def _samples(node: Node) -> Iterator[_Sample]:
             yield _Sample("replica_running", bool(one.running), {"replica": one.node})
             yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
     yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
+    yield from _registry_samples(node)
     yield from _drop_samples(node)
     for pool in pools_managed_by(node):
         yield from _pool_samples(pool)
+
+
+def _registry_samples(node: Node) -> Iterator[_Sample]:
+    yield _Sample("group_members", node.registry.lowlevel.replicator.own.member_count)
+    for scope, counts in node.registry.lowlevel.claim_counts().items():
+        yield _Sample("names", counts.held, {"scope": scope})
+        yield _Sample("claims_replaced", counts.replaced, {"scope": scope})
+        yield _Sample("claims_lost", counts.lost, {"scope": scope})
 
 
 def _drop_samples(node: Node) -> Iterator[_Sample]:

@@ -28,6 +28,8 @@ A *shard* is a share of the entities or the partitioned singletons of one class,
 HELP = GAUGES | PER_SINGLETON | PER_JOB | PER_POOL | COUNTERS | POOL_COUNTERS
 LABELS = {  # besides `node`, by patterns of names. A test compares them with those of a scrape.
     "states_dropped*": ("reason",),
+    "names": ("scope",),
+    "claims_*": ("scope",),
     "job_runs": ("result",),
     "singleton_*": ("name", "kind"),
     "trouble": ("kind", "what", "error", "cure"),
@@ -61,6 +63,11 @@ SUBJECTS = [
     Subject("Load", "loop_* memory_bytes calls_refused"),
     Subject("Processes", "process* mailboxes_over_limit supervisor_restarts"),
     Subject("The session", "session_* grace_seconds store_waiting_seconds"),
+    Subject(
+        "This node's names and groups",
+        "names claims_* group_members",
+        "The label `scope` is `strong` or `available`. These cover all namespaces and prefixes. Add up the nodes for the whole cluster.",
+    ),
     Subject(
         "This node's objects",
         "singletons_owned outboxes_failing job_runs",

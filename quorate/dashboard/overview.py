@@ -27,7 +27,7 @@ from .parked import ParkedStates
 from .peers import FRESH_S, Peer, Peers
 from .pools import read_pools
 from .query import Query
-from .registered import read_names
+from .registered import counts_by_node, read_names
 from .stories import Stories
 from .troubles import read_troubles
 
@@ -335,7 +335,8 @@ class Overview:
     async def _view_names(self, cluster: Cluster, query: Query) -> Document:
         able = [pulse for pulse in cluster.pulses.values() if pulse["session"]]
         node = best_informed(able)["node"] if able else self._observer or cluster.source["node"]
-        return await read_names(self._peer(node), query, self._names, states=self._states)
+        data = await read_names(self._peer(node), query, self._names, states=self._states)
+        return data | counts_by_node(cluster, ASKED_LIMIT)
 
     async def _view_nodes(self, cluster: Cluster, query: Query) -> Document:
         shown = _shown_nodes(cluster, query)

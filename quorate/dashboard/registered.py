@@ -5,13 +5,14 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
-from .cluster import LOCK_WAIT_S
+from .cluster import LOCK_WAIT_S, Cluster
 from .names import Names
 from .peers import Peer
 from .query import Query
 
 FRESH_S = 0.9  # between two looks at all names
 REST_S = 5.0  # the same at most, if there are many
+COUNTS = ("strong", "available", "members", "replaced", "lost")
 
 
 async def read_names(peer: Peer, query: Query, names: Names, *, states: bool) -> dict[str, Any]:
@@ -29,6 +30,15 @@ async def read_names(peer: Peer, query: Query, names: Names, *, states: bool) ->
         "rows": [_shown(row, names) for row in page["rows"]],
         **opened,
     }
+
+
+def counts_by_node(cluster: Cluster, limit: int) -> dict[str, Any]:
+    """What the first nodes say about themselves. The counts are None if a node does not answer, or runs 0.7.0."""
+    rows = [
+        {"node": node, **dict.fromkeys(COUNTS), **cluster.pulses.get(node, {}).get("registry", {})}
+        for node in cluster.nodes[:limit]
+    ]
+    return {"nodes": rows, "more_nodes": len(cluster.nodes) - len(rows)}
 
 
 async def _opened(peer: Peer, query: Query, names: Names, states: bool) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType
@@ -14,6 +15,7 @@ from quorate.operations.ages import age_text
 from .cluster import PLAIN, counted, placed, time_of
 from .overview import Document
 from .query import Query
+from .registered import COUNTS
 
 BAR = 30  # columns
 ERROR_LINES = 8  # of a pool's error, below the table of all pools
@@ -285,9 +287,11 @@ class Drawing:
                 ("*name", lambda row: row["name"]),
                 ("kind", lambda row: row["kind"]),
                 (
-                    "*host",
+                    "*node",
                     lambda row: (
-                        self._host(row["holder"]) if row["holder"] else counted(row["count"], "member")
+                        self._node(row["holder"]["node"])
+                        if row["holder"]
+                        else counted(row["count"], "member")
                     ),
                 ),
                 (">process id", lambda row: row["holder"] and row["holder"]["process_id"]),
@@ -298,6 +302,14 @@ class Drawing:
                 cursor=self._cursor,
             )
             yield text(_range(data) + f" that match {self._query.filter!r}" * bool(self._query.filter), "dim")
+            yield text("")
+            yield self._table(
+                data["nodes"],
+                ("*node", lambda row: self._node(row["node"])),
+                *((f">{count}", itemgetter(count)) for count in COUNTS),
+            )
+            if data["more_nodes"]:
+                yield text(f"and {counted(data['more_nodes'], 'more node')}", "dim")
         elif not data["problem"]:
             yield Text("Looking...", "dim")
 

@@ -23,6 +23,7 @@ T = TypeVar("T")
 
 INTERVAL_S = 1.0  # between updates; drawing costs more in a terminal than on the page
 FRAME_LINES = 9  # that are not rows of a table; the tabs may take two
+NODE_LINES = 5  # that the list of names leaves for the counts of the nodes
 _KEY = re.compile(r"\x1b[\[O][0-9;]*[A-Za-z~]|.", re.DOTALL)
 _NAMES = {"\x1b[A": "k", "\x1bOA": "k", "\x1b[B": "j", "\x1bOB": "j", "\x1b[5~": "<", "\x1b[6~": ">"}
 _ENTER, _ESCAPE, _ERASE = ("\r", "\n"), "\x1b", ("\x7f", "\b")
@@ -109,8 +110,11 @@ class Screen:
 
     def room(self, height: int) -> int:
         """How many rows fit into a terminal with so many lines."""
-        classes = self._data().get("classes") or ()
-        return max(1, min(200, height - FRAME_LINES - (len(classes) + 2) * bool(classes)))
+        data = self._data()
+        other = (
+            data.get("nodes", [])[:NODE_LINES] if self.query.view == "names" else data.get("classes") or ()
+        )
+        return max(1, min(200, height - FRAME_LINES - (len(other) + 2) * bool(other)))
 
     def _shows_pools(self) -> bool:
         return self.query.view == "pools" or bool(self.document and self.document["pools"])

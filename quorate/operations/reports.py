@@ -156,6 +156,7 @@ class Reports:
             "explains": True,  # and for this
             "state_events": self._survey.keeper.site.reports.events.count,
             "lock_wait_s": NameSurvey(self._parts.registry).longest_wait_s(),
+            "registry": _registry_counts(self._parts.registry),
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
@@ -273,6 +274,16 @@ class Reports:
             case _:
                 raise ConfigError(f"there is no action {action!r:.100}")
         return None
+
+
+def _registry_counts(registry: Registry) -> dict[str, int]:
+    """This node's names by their scope, its memberships, and the totals of both scopes."""
+    claims = registry.lowlevel.claim_counts()
+    return {scope: counts.held for scope, counts in claims.items()} | {
+        "members": registry.lowlevel.replicator.own.member_count,
+        "replaced": sum(counts.replaced for counts in claims.values()),
+        "lost": sum(counts.lost for counts in claims.values()),
+    }
 
 
 def _with_arguments(operation: Callable[..., Any]) -> Operation:

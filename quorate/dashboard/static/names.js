@@ -5,18 +5,21 @@ import { age, counted, number } from "./format.js";
 import { ROWS, card, facts, figure, heading, href, measured, nodeName, note, pager, panel, search, table } from "./parts.js";
 
 const KINDS = { lock: "locks", process: "processes", available: "available names", group: "groups" };
-
-const host = (page, party) => party.hostname ?? nodeName(page, party.node);
+const COUNTS = { strong: "Strong names", available: "Available names", members: "Group members", replaced: "Replaced", lost: "Lost" };
 
 export function names(page, data) {
   const { filter = "", open } = page.place;
   const count = ([kind, label]) =>
     h("a", { href: href({ view: "names", filter: filter !== kind && kind }), "aria-current": filter === kind && "true" }, figure(label, number(data.counts[kind])));
+  const place = [
+    ["Host", (row) => row.holder?.hostname ?? "–", "host"],
+    ["Process id", (row) => row.holder?.process_id ?? "–", "num"],
+  ];
   const columns = [
     ["Name", (row) => row.name, "name"],
     ["Kind", (row) => row.kind],
-    ["Host", (row) => (row.holder ? host(page, row.holder) : counted(row.count, "member")), "host"],
-    ["Process id", (row) => row.holder?.process_id ?? "–", "num"],
+    ["Node", (row) => (row.holder ? nodeName(page, row.holder.node) : counted(row.count, "member"))],
+    ...(open ? [] : place), // the panel needs their room, and shows them
     ["Fence", (row) => row.fence || "–", "num"],
     ["Age", (row) => age(row.holder?.age_s), "num"],
     ["Waiters", (row) => (row.fence ? number(row.count) : "–"), "num"],
@@ -33,14 +36,29 @@ export function names(page, data) {
     heading(page, search(page, "A part of a name, or a kind")),
     data.counts && h("div.figures.classes", Object.entries(KINDS).map(count)),
     h(open ? "div.split.open" : "div", card(null, problem, list, data.counts && pager(page, data, ROWS)), open && details(page, data)),
+    byNode(page, data),
   ];
+}
+
+function byNode(page, { nodes, more_nodes: more }) {
+  const columns = [
+    ["Node", (row) => nodeName(page, row.node)],
+    ...Object.entries(COUNTS).map(([field, label]) => [label, (row) => number(row[field]), "num"]),
+  ];
+  return card(
+    "By node",
+    table(columns, nodes, { empty: "No node is running." }),
+    more > 0 && note(`and ${counted(more, "more node")}`),
+    nodes.some((row) => row.strong == null) && note("A dash: the node does not answer, or its version of Quorate does not count these."),
+    note("Replaced and lost claims are counted since the start of each node."),
+  );
 }
 
 function details(page, { open: one, is_free: isFree }) {
   if (!one) return isFree ? panel(page, "Free", note("No process has this name now.")) : panel(page, "Not known", note("There is no answer about this name yet."));
   const { holder, others } = one;
   const columns = [
-    ["Host", (party) => h("span", { title: party.pid }, host(page, party)), "host"],
+    ["Host", (party) => h("span", { title: party.pid }, party.hostname ?? nodeName(page, party.node)), "host"],
     ["Process id", (party) => party.process_id ?? "–", "num"],
     holder ? ["Waited", (party) => age(party.age_s), "num"] : ["Pid", (party) => party.pid.split("/").at(-1).replace(">", ""), "num"],
   ];
@@ -51,6 +69,7 @@ function details(page, { open: one, is_free: isFree }) {
     holder &&
       facts([
         ["Kind", one.kind],
+        ["Node", nodeName(page, holder.node)],
         ["Host", holder.hostname ?? "–"],
         ["Process id", holder.process_id ?? "–"],
         ["Pid", holder.pid],

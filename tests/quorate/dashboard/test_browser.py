@@ -525,6 +525,18 @@ def test_a_name_is_found_and_a_lock_shows_its_holder_and_its_waiter(tmp_path: Pa
             await one.fits("lock")
             await one.search("m/77")
             await expect(page.locator("td.name")).to_have_text(["room/77"])
+            short = node.name.partition("@")[0]
+            await expect(page.locator("tr:has(td.name) .node")).to_have_text([short])
+            counts = page.locator("section:has(h2:text('By node'))")
+            await expect(counts.locator("td")).to_have_text([short, *"\N{EN DASH}" * 5])  # it has no port
+            await expect(counts).to_contain_text("the node does not answer")
+            async with Node("b@127.0.0.1", store=url, timing=timing) as other:
+                await other.ready()
+                await other.registry.register("hall", await other.start(Room))
+                await expect(counts.locator(f"tr:has([title='{other.name}']) td.num")).to_have_text(
+                    [*"10000"]
+                )
+                await one.fits("names-by-node")
 
     asyncio.run(main())
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from typing import Any
 
 import pytest
 from rich.console import Console
@@ -9,6 +10,7 @@ from rich.console import Console
 from quorate import ConfigError, GenServer
 from quorate.dashboard.names import Names
 from quorate.dashboard.query import TEXT_LIMIT, Query
+from quorate.dashboard.registered import COUNTS
 from quorate.dashboard.terminal import Drawing
 from quorate.jepsen_like import Simulation
 from quorate.metrics import NodeCollector
@@ -125,3 +127,46 @@ async def test_the_longest_name_is_opened_from_a_url(sim: Simulation, operator: 
 def test_an_id_is_never_cut_to_that_of_another_name() -> None:
     with pytest.raises(ConfigError, match="over the limit"):
         Query.parse({"open": "00" * TEXT_LIMIT})
+
+
+@operated
+async def test_each_node_counts_its_names_and_members_and_unknown_counts_are_not_zero(
+    sim: Simulation, operator: Operator
+) -> None:
+    async def connect(short: str, name: str) -> None:
+        node = sim.node(short)
+        room = await node.start(Room)
+        await node.registry.register(name, room, replace=True)
+        await node.registry.register(f"{name}/{short}", room, scope="available")
+        node.groups.join("lobby", room)
+
+    async def counts() -> dict[str, list[int | None]]:
+        rows = (await operator.data("names"))["nodes"]
+        return {sim.short(row["node"]): [row[count] for count in COUNTS] for row in rows}
+
+    def scraped_of(short: str) -> dict[str, float]:
+        samples = [one for family in NodeCollector(sim.node(short)).collect() for one in family.samples]
+        return {f"{one.name} {one.labels.get('scope', '')}".strip(): one.value for one in samples}
+
+    for short, name in (("b", "x"), ("b", "y"), ("c", "x")):
+        await sim.start(short, connect(short, name))
+    found = await counts()
+    assert (found["a"], found["b"], found["c"]) == ([0] * 5, [1, 1, 1, 1, 0], [1, 1, 1, 0, 0])
+    assert "x process c" in await drawn(operator) and "b 1 1 1 1 0" in await drawn(operator)
+    of_b = scraped_of("b")
+    assert of_b["quorate_names strong"] == of_b["quorate_names available"] == 1
+    assert of_b["quorate_group_members"] == of_b["quorate_claims_replaced_total strong"] == 1
+
+    operations = sim.node("b").lowlevel.admin._operations
+    pulse = operations["page.pulse"]
+
+    async def of_release_0_7(args: object) -> object:
+        found: Any = await pulse(args)
+        return {key: value for key, value in found.items() if key != "registry"}
+
+    operations["page.pulse"] = of_release_0_7
+    sim.isolate("c")
+    await sim.run_for(15)  # longer than the lease and the grace
+    found = await counts()
+    assert found["b"] == found["c"] == [None] * 5
+    assert scraped_of("c")["quorate_claims_lost_total strong"] == 1
