@@ -1,10 +1,10 @@
 """The `quorate` command. `main` reports expected errors as one line on stderr and an exit code, without a traceback."""
 
-import os
 import sys
 from collections.abc import Sequence
 
 from .overview import overview
+from .stdout import write
 
 __all__ = ["main"]
 
@@ -14,9 +14,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = list(sys.argv[1:] if arguments is None else arguments)
     try:
         code = _run(given)
-        sys.stdout.flush()
-    except BrokenPipeError:  # the reader of stdout, such as `head`, has exited
-        os._exit(0)  # a normal exit would try to flush stdout again
+        write(end="")  # flushes
     except BaseException as error:
         from .failures import is_expected
 
@@ -28,7 +26,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run(given: list[str]) -> object:
     if given in ([], ["-h"], ["--help"]):  # these need neither the parser nor the library
-        print(overview())
+        write(overview())
         return 0
     if given in (
         ["health"],

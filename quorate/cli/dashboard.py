@@ -18,11 +18,11 @@ from quorate.core import AdminClient, ConfigError, Runtime, sleep
 from quorate.core.host.real import real_runtime
 from quorate.dashboard.names import Names
 from quorate.dashboard.node_names import node_called
-from quorate.dashboard.overview import Document, Overview
 from quorate.dashboard.peers import PATIENCE_S, Peers
 from quorate.dashboard.query import VIEWS, Query
 from quorate.loop import run
 from quorate.operations.local_client import client_for
+lazy from quorate.dashboard.overview import Document, Overview
 
 from . import connect, output
 from .failures import CommandFailed

@@ -22,6 +22,7 @@ from . import connect, output
 from .failures import UNREACHABLE, CommandFailed
 from .json_text import json_text
 from .options import ACCESS, Access, At, Json
+from .stdout import write
 
 ANSWER_S = 120.0  # partitions that do not answer are waited for
 PAGE_KEYS = 10_000
@@ -237,9 +238,9 @@ def _print_entity(found: dict[str, Any] | None, kind: str, key: str, json: bool)
         reminders = [_reminder(one) for one in found["reminders"]]
         output.print_facts([*facts.items(), ("reminders", reminders), ("state_version", found["version"])])
         lines = json_module.dumps(found["state"], indent=2, ensure_ascii=False).split("\n")
-        print("", *map(_with_json_escapes, lines), sep="\n")
+        write("\n".join(["", *map(_with_json_escapes, lines)]))
         if found["omitted"]:
-            print(f"{found['omitted']:,} values and rows are left out, because the state is over 1 MiB")
+            write(f"{found['omitted']:,} values and rows are left out, because the state is over 1 MiB")
     _require_complete(found["missing"])
 
 

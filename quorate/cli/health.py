@@ -3,6 +3,7 @@
 from . import connect
 from .failures import CommandFailed
 from .options import ACCESS, Access
+from .stdout import write
 
 
 def check_health(*, live: bool, at: str | None = None, access: Access = ACCESS, json: bool = False) -> None:
@@ -16,4 +17,4 @@ def check_health(*, live: bool, at: str | None = None, access: Access = ACCESS, 
     if not found.get(wanted):
         raise CommandFailed(str(found.get("why")))
     if not json:
-        print(wanted)
+        write(wanted)

@@ -11,6 +11,8 @@ import quorate
 from quorate.core import ConfigError
 from quorate.core.host.real import read_file
 
+from .stdout import write
+
 FOLDER = Path(quorate.__file__).with_name("docs")
 _HEADING = re.compile(r"(#+) +(.*)")
 
@@ -35,7 +37,7 @@ def docs(
     ] = None,
 ) -> None:
     """Print a page of this version's manual, or one section of it. Without an argument, list the pages."""
-    typer.echo(_contents() if place is None else _text_at(place))
+    write(_contents() if place is None else _text_at(place))
 
 
 def _pages() -> dict[str, Path]:

@@ -113,7 +113,7 @@ def _print_message(one: Mapping[str, Any]) -> None:
     if one["attempts"]:
         facts |= {"attempts": one["attempts"], "last error": _error(one)}
     output.print_facts(facts.items())
-    print()
+    output.say()
 
 
 def _error(one: Mapping[str, Any]) -> str:

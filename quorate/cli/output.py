@@ -24,6 +24,7 @@ from quorate.operations.engines import IN_DATABASE
 
 from .failures import CommandFailed
 from .json_text import json_text
+from .stdout import discard_the_rest, write
 
 _PIPED_WIDTH = 4096  # columns if stdout is not a terminal, so that lines are not wrapped for other programs
 _LISTED_NAMES = 10  # in a sentence
@@ -57,12 +58,15 @@ def make_stdout_private() -> None:
 def print_json(document: object) -> None:
     """Print one JSON document. If stdout is not a terminal, it is one line."""
     indent = 2 if sys.stdout.isatty() else None
-    print(json_text(document, indent), flush=True)
+    write(json_text(document, indent))
 
 
 def say(line: object = "", *, err: bool = False) -> None:
     """Print one line, on stderr with `err`."""
-    print(printable(line), file=sys.stderr if err else sys.stdout, flush=True)
+    if err:
+        print(printable(line), file=sys.stderr, flush=True)
+    else:
+        write(printable(line))
 
 
 def confirms(question: str) -> bool:
@@ -82,6 +86,11 @@ class PlainConsole(Console):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(markup=False, emoji=False, highlight=False, **options)
+
+    def on_broken_pipe(self) -> None:
+        self.quiet = True
+        if not self.stderr:
+            discard_the_rest()
 
     def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
         for part in super().render(renderable, options):
@@ -145,7 +154,8 @@ def _print_plain_rows(columns: Sequence[str], rows: Sequence[Sequence[str]], num
     right = [column in numbers for column in columns]
     for line in lines:
         cells = zip(line, widths, right, strict=True)
-        print("  ".join(cell.rjust(width) if r else cell.ljust(width) for cell, width, r in cells).rstrip())
+        line = "  ".join(cell.rjust(width) if r else cell.ljust(width) for cell, width, r in cells)
+        write(line.rstrip(), flush=False)
 
 
 def print_facts(facts: Iterable[tuple[str, object]]) -> None:
@@ -166,7 +176,7 @@ def _print_plain_facts(rows: Sequence[tuple[str, str]]) -> None:
     width = max((len(name) for name, _ in rows), default=0)
     for name, value in rows:
         for heading, line in zip_longest([name], value.splitlines(), fillvalue=""):
-            print(f"{heading:<{width}}  {line}".rstrip())
+            write(f"{heading:<{width}}  {line}".rstrip())
 
 
 def _lines(value: object) -> str:

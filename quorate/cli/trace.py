@@ -7,11 +7,12 @@ from typing import Annotated, Any
 import typer
 
 from quorate.core import CallTimeout, LinkError, RealClock, sleep
+from quorate.core.runtime.escapes import printable
 from quorate.core.values.address import has_no_port
 from quorate.loop import run_command
 from quorate.operations.local_client import Client, LocalClient
-from quorate.operations.stories.follower import Follower
-from quorate.operations.stories.story import Line
+lazy from quorate.operations.stories.follower import Follower
+lazy from quorate.operations.stories.story import Line
 
 from . import connect, output
 from .entities import any_client, request
@@ -92,7 +93,7 @@ def _print(line: Line) -> None:
     number = f"#{line.message}" if line.message else ""
     timing = f"  ({line.timing})" if line.timing else ""
     at = f"{datetime.fromtimestamp(line.at):%H:%M:%S.%f}"[:-3]
-    output.say(f"{at} {line.node} {number:>5} {'  ' * line.is_inner}{line.words}{timing}")
+    print(printable(f"{at} {line.node} {number:>5} {'  ' * line.is_inner}{line.words}{timing}"), flush=True)
 
 
 def _print_json(line: Line) -> None:

@@ -9,6 +9,7 @@ import typer
 from quorate.core import ConfigError, Exports
 
 from .imports import load_all, no_programs
+from .stdout import write
 
 
 def views(
@@ -49,4 +50,4 @@ def views(
         for kind, types in kinds.items():
             names = list(dict.fromkeys([exports.name_of(kind), *exports.names_of(kind)]))
             sources.append(Source(names, types, kind.state_version, singleton or None))
-    print(removal(schema) if drop else creation(schema, sources))
+    write(removal(schema) if drop else creation(schema, sources))

@@ -412,7 +412,7 @@ def test_a_reader_that_has_enough_is_no_error_to_talk_about(address: str) -> Non
     command.stdout.close()
     assert command.stderr.read() == b""
     command.stderr.close()
-    assert command.wait(20) == FAILED
+    assert command.wait(20) == DONE
 
 
 @pytest.mark.long

@@ -224,7 +224,7 @@ print(code, *sorted({"quorate.cli.app", "quorate.registry", "rich", "pydantic"} 
 
 
 @pytest.mark.long
-def test_the_probes_load_neither_the_other_commands_nor_the_registry() -> None:
+def test_no_probe_loads_the_registry_and_those_without_options_load_no_other_command() -> None:
     containers = [pod_of(manifest)["spec"]["containers"][0] for manifest in MANIFESTS]
     probes = {
         tuple(one[f"{kind}Probe"]["exec"]["command"])
@@ -237,8 +237,9 @@ def test_the_probes_load_neither_the_other_commands_nor_the_registry() -> None:
             await node.ready()
             env = {**os.environ, "QUORATE_NODE": node.name, "QUORATE_COOKIE": COOKIE}
             commands = [[sys.executable, "-c", PROBE, *words] for _, *words in sorted(probes)]
+            commands.append([sys.executable, "-c", PROBE, "health", "--node", node.name])
             return [
                 await asyncio.to_thread(subprocess.check_output, one, env=env, text=True) for one in commands
             ]
 
-    assert run(printed()) == ["ready\n0\n", "live\n0\n"]
+    assert run(printed()) == ["ready\n0\n", "live\n0\n", "ready\n0 pydantic quorate.cli.app rich\n"]

@@ -272,6 +272,19 @@ def test_without_a_command_it_shows_what_there_is(capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.long
+@pytest.mark.long
+def test_the_verdict_stays_if_the_reader_has_exited(tmp_path: Path) -> None:
+    for text, options, code in ((GOOD, [], 0), (BAD, ["--json"], 1)):
+        ours, theirs = os.pipe()
+        os.close(ours)
+        words = ["jepsen", "check", written(tmp_path, text), "--model", "cas-register", *options]
+        done = subprocess.run(
+            [sys.executable, "-m", "quorate", *words], stdout=theirs, stderr=subprocess.PIPE, check=False
+        )
+        os.close(theirs)
+        assert (done.returncode, done.stderr) == (code, b"")
+
+
 def test_other_commands_do_not_load_the_checkers() -> None:
     script = "import sys, quorate.cli.app; sys.exit(any('linear' in name for name in sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0

@@ -17,6 +17,7 @@ from quorate.cli.failures import INTERRUPTED
 from quorate.cli.imports import search_here
 from quorate.cli.json_text import json_text
 from quorate.cli.output import print_json, save_file
+from quorate.cli.stdout import write
 from quorate.core import ConfigError, RealClock
 from quorate.core.runtime.escapes import printable
 from quorate.jepsen_like.history import History
@@ -206,7 +207,7 @@ class _Campaign:
         """Print hashes in the order of the seeds, so that the outputs of two commands can be compared line by line."""
         seeds = self.options.seeds
         while self._hashes_told < len(seeds) and (seed := seeds[self._hashes_told]) in self.results:
-            print(f"{seed} {self.results[seed].summary.trace_hash or '-'}", flush=True)
+            write(f"{seed} {self.results[seed].summary.trace_hash or '-'}")
             self._hashes_told += 1
 
     # -- files ---------------------------------------------------------------------------------------------
