@@ -1,16 +1,13 @@
 """What comes into a state gets an owner (`owners.py`), and what leaves it is watched (`outdated.py`)."""
 
-from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from threading import get_ident
-from typing import Any
 
 from .memory import STATE, Memory
 from .owners import SHARED
 from .reach import mutable_parts, mutables_in, rows_in_memory
-from .records import ATOMS
 from .snapshot import Snapshot, ids_in
 from .table import Table
 from .unstorable import Unstorable
@@ -25,47 +22,6 @@ def take(memory: Memory, new: Snapshot, old: Snapshot | None, path: str) -> None
     """Become the owner of what a place has gained between two snapshots."""
     if memory.owner is not None and (values := mutables_in(new, old.ids() if old else ())):
         memory.owner.take(values, path)
-
-
-def glance(memory: Memory) -> None:
-    """Borrow what the program has just put into a field, or at an end of one, because its next step may change that.
-
-    It runs at each use of `self.state`, so its time must not grow with the state. The commit finds all other values.
-    """
-    instance, glanced = memory.instance, memory.glanced
-    for name, field in memory.fields.items():
-        if type(value := getattr(instance, name, None)) in ATOMS:
-            continue
-        values = _ends(value) if value is field.snapshot.value else [value, *_ends(value)]
-        for one in values:
-            if type(one) not in ATOMS and id(one) not in glanced:
-                glanced.add(id(one))
-                memory.borrow([one], f"{STATE}.{name}")
-    for name, (table, _, source) in memory.tables.items():
-        if (
-            (new := getattr(instance, name, None)) is not table
-            and type(new) is Table
-            and id(new) not in glanced
-        ):
-            glanced.add(id(new))
-            memory.borrow(rows_in_memory(new), source.path)
-
-
-def _ends(value: Any) -> list[Any]:
-    try:
-        if isinstance(value, list | deque):
-            return [value[0], value[-1]] if value else []
-        return [next(reversed(value.values()))] if isinstance(value, dict) and value else []
-    except IndexError, RuntimeError, StopIteration:  # a thread of the message is changing it
-        return []
-
-
-def keep_loaded(memory: Memory) -> None:
-    """A loaded row has no owner at first. If the program has moved it, it only seems to be borrowed."""
-    if memory.owner is not None and memory.owner.borrowed:
-        for one in memory.tables.values():
-            if loaded := [row.snapshot for row in one.source.known.values() if row.is_loaded]:
-                memory.owner.keep(ids_in(loaded))
 
 
 def leave(memory: Memory, old: Snapshot, new: Snapshot | None, path: str) -> None:
@@ -124,12 +80,10 @@ def look_at_others(memory: Memory) -> None:
 
 
 def require_unshared(memory: Memory) -> None:
-    """Raises `EncodeError` if the transaction has met a value that may have the changes of another object."""
+    """Raises `EncodeError` if the transaction has met a value that another object has had too."""
     look_at_others(memory)
-    if (owner := memory.owner) is not None:
-        owner.check_shared()
-        if owner.shared_at is not None:
-            raise Unstorable(SHARED).at(owner.shared_at)
+    if memory.owner is not None and memory.owner.shared_at is not None:
+        raise Unstorable(SHARED).at(memory.owner.shared_at)
 
 
 def ids_in_state(memory: Memory) -> set[int]:

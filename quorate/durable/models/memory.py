@@ -15,7 +15,7 @@ from .objections import Objections
 from .originals import Originals, Row
 from .outdated import CURE, Outdated, Why
 from .owners import OWNED, Owner
-from .reach import mutable_parts, mutables_in, new_mutables
+from .reach import mutable_parts, mutables_in
 from .schema import Schema
 from .sharing import Homes, Place
 from .snapshot import Snapshot, ids_in
@@ -97,7 +97,6 @@ class Memory:
         self.consumed: list[str] = []  # those that a validator has removed
         self.replaced: object = None  # the instance of the last `changes`, if there is another one now
         self.homes: Homes = {}
-        self.glanced: set[int] = set()  # the ids that `glance` has seen in the open transaction
         self.marks: dict[object, Mark] = {}  # by open block; None: at the last commit
         self.originals = Originals()
         self.large: tuple[str, ...] = ()
@@ -109,11 +108,6 @@ class Memory:
             if getattr(self.instance, name, None) is table:
                 return
         raise Unstorable(READ_ONLY).at(table._quorate_rows.path())
-
-    def borrow(self, values: list[Any], path: str) -> None:
-        """See `Keeper`."""
-        if self.owner is not None and (new := new_mutables(values, self.owner.has)):
-            self.owner.take(new, path)
 
     def row_read(self, table: Table[Any, Any], key: object, row: object) -> None:
         """See `Keeper`. The rows of a replaced table must not change either, unless they are put into the state."""

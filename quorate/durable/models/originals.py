@@ -18,7 +18,6 @@ class Row:
     snapshot: Snapshot
     stored: bytes
     supplied: bool = False  # the next commit has to check it, as when a default factory has added to it
-    is_loaded: bool = False  # rather than saved
     steps: int = 0  # the comparisons that it has stayed for
 
 

@@ -28,7 +28,7 @@ class Why(Enum):
     REMOVED = f"it was replaced or removed, and has then been changed through a reference to the former value. {CURE}"
     COPIED = (
         "it was changed through a reference that does not lead into the state. The state has taken a copy, because the value "
-        f"was put into it from outside, was at two places, or was loaded again. {CURE}"
+        f"was assigned, was at two places, or was loaded again. {CURE}"
     )
 
 
@@ -36,20 +36,20 @@ class Origin(NamedTuple):
     path: str
     why: Why
     authors: tuple[object, ...]  # see `Outdated.authors`
-    is_source: bool = False  # the state was copied from it, and others may use it too
+    is_source: bool = False  # see `Outdated.add_source`
+    is_undone: bool = True  # a change is, when it has failed a transaction
 
 
 class Outdated(dict[Snapshot, Origin]):
     """The watched snapshots. No object is in two, because each would take the other for a reference of the program."""
 
-    __slots__ = ("_examined", "_ids", "_kept", "_owner", "authors", "has_waited", "leaving")
+    __slots__ = ("_examined", "_ids", "_kept", "_owner", "authors", "leaving")
 
     def __init__(self, owner: Owner | None) -> None:
         super().__init__()
         self._owner = owner
         # Names the running code. Outside of transactions, only that may change what it has removed.
         self.authors: Callable[[], tuple[object, ...]] = tuple
-        self.has_waited = False  # other code may have run since the open transaction began
         self._ids: set[int] = set()  # of the watched objects
         self.leaving: list[tuple[Snapshot, str]] = []
         self._examined = 0  # so many of those were held when `trim_leaving` last ran
@@ -61,16 +61,18 @@ class Outdated(dict[Snapshot, Origin]):
         for snapshot, path in former:
             self._watch(snapshot, Origin(path, why, self.authors()), live_ids)
 
-    def add_sources(self, former: Iterable[tuple[Snapshot, str]], live: Iterable[Snapshot] = ()) -> None:
-        """The state has been copied from these objects, apart from the `live` ones."""
-        live_ids = ids_in(live)
-        for snapshot, path in former:
-            self._watch(snapshot, Origin(path, Why.COPIED, (), is_source=True), live_ids)
-
-    def drop_sources(self, ids: set[int]) -> None:
-        """The state takes a new copy of these objects, with their changes."""
+    def add_source(self, snapshot: Snapshot, path: str) -> None:
+        """The state has been copied from these objects. Others may use them too: see `release_sources`."""
+        ids = snapshot.ids()
         for earlier in [one for one, origin in self.items() if origin.is_source and one.ids() <= ids]:
-            self._drop(earlier)
+            self._drop(earlier)  # the new copy has its changes
+        self._watch(snapshot, Origin(path, Why.COPIED, (), is_source=True), set())
+
+    def release_sources(self) -> None:
+        """The transaction has ended. A change of a source still fails a later one. It is not undone, because it may be another's."""
+        for snapshot, origin in self.items():
+            if origin.is_source:
+                self[snapshot] = origin._replace(is_undone=False)
 
     def _watch(self, snapshot: Snapshot, origin: Origin, live_ids: set[int]) -> None:
         ids = snapshot.ids()
@@ -119,12 +121,10 @@ class Outdated(dict[Snapshot, Origin]):
             self.take_back(snapshot)
 
     def take_back(self, snapshot: Snapshot) -> None:
-        """It leaves alone what other code may have changed: a source while the transaction waited, or a value of another object."""
-        if self[snapshot].is_source:
-            is_foreign = self.has_waited
-        else:
-            is_foreign = self._owner is not None and not self._owner.may_take(snapshot.ids())
-        if is_foreign:
+        """It leaves alone what another object has had too, because that may have made the change, and has to notice it."""
+        if not self[snapshot].is_undone or (
+            self._owner is not None and not self._owner.may_take(snapshot.ids())
+        ):
             self.accept(snapshot)
         else:
             snapshot.restore()

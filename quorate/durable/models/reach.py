@@ -1,6 +1,6 @@
 """Walks through values that need not be valid, because their transaction is midway."""
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Container, Iterable
 from copy import copy, deepcopy
 from typing import Any
 
@@ -29,21 +29,6 @@ def mutables_in(snapshot: Snapshot, apart_from: Container[int]) -> list[Any]:
         return found
     hashable = {id(one) for one in snapshot.opaque if not _is_unhashable(one)}
     return [one for one in found if id(one) not in hashable and not is_fixed(one)]
-
-
-def new_mutables(values: list[Any], is_known: Callable[[int], bool]) -> list[Any]:
-    """The mutable records and containers in these values. It does not look into those with known ids."""
-    found, seen = [], set[int]()
-    while values:
-        if type(value := values.pop()) in ATOMS or id(value) in seen or is_known(id(value)):
-            continue
-        seen.add(id(value))
-        if (members := members_of(value)) is not None:
-            if not is_fixed(value):
-                found.append(value)
-            if not ATOMS.issuperset(map(type, inner := list(members.values()))):
-                values += inner
-    return found
 
 
 def rows_in_memory(table: Table[Any, Any]) -> list[Any]:

@@ -3,21 +3,20 @@
 import sys
 from copy import copy
 
-from .borders import ids_in_state, leave, look_at_others, take_unsaved
+from .borders import ids_in_state, look_at_others, take_unsaved
 from .flattener import checked_fields
 from .memory import STATE, Memory
 from .outdated import Why
 from .owners import SHARED
 from .reach import mutable_parts, private_copy, rows_in_memory
 from .records import assign
-from .snapshot import Snapshot
 from .table import Table
 from .undo import set_mark
 from .unstorable import Unstorable
 
 
 def replace_instance(memory: Memory, new: object) -> None:
-    """Go on with a copy of another instance, which must not change. The parts of the former one leave, as any others do."""
+    """Go on with a copy of another instance. That one and the former one keep their values, and must not change."""
     model, shape = memory.schema.model, memory.schema.shape
     if type(new) is not model:
         raise TypeError(f"{STATE} must be a {model.__qualname__}, not a {type(new).__qualname__}")
@@ -31,7 +30,8 @@ def replace_instance(memory: Memory, new: object) -> None:
             new = _copy_in(memory, new)
         tables = (getattr(memory.instance, name, None) for name in memory.tables)
         rows = [row for table in tables if type(table) is Table for row in rows_in_memory(table)]
-        if sys.getrefcount(memory.instance) <= 2:  # only an undo can reach it, so its tables may go
+        is_held = sys.getrefcount(memory.instance) > 2
+        if not is_held:  # only an undo can reach it, so its tables may go
             for name in memory.tables:
                 assign(memory.instance, shape, name, None)
         set_mark(memory)
@@ -39,8 +39,10 @@ def replace_instance(memory: Memory, new: object) -> None:
         memory.replaced = former if memory.replaced is None else memory.replaced
         live = ids_in_state(memory)
         memory.outdated.readmit(live)
-        leave(memory, mutable_parts([former, *rows], live | {id(former)}), None, STATE)
-        memory.outdated.add([(Snapshot.of_record(former), STATE)], Why.REMOVED)
+        snapshot = mutable_parts([former, *rows], live)
+        if is_held:
+            snapshot.value = former
+        memory.outdated.add([(snapshot, STATE)], Why.REMOVED)
 
 
 def _copy_in(memory: Memory, given: object) -> object:
@@ -53,13 +55,10 @@ def _copy_in(memory: Memory, given: object) -> object:
     if not memory.owner.may_take((snapshot.ids() | tables) - live):  # it may have another object's changes
         raise Unstorable(SHARED).at(STATE)
     new = private_copy(copy(given), memory.unknown, live)  # also of a frozen one, which a load assigns to
-    memory.outdated.drop_sources(snapshot.ids())
-    memory.outdated.add_sources([(snapshot, STATE)])
-    copies = mutable_parts([new], live | {id(new), *(id(getattr(new, name)) for name in memory.tables)})
+    memory.outdated.add_source(snapshot, STATE)
     for name in memory.tables:
         if type(table := getattr(new, name)) is dict and id(table) not in live:
             memory.tables.wrap(new, table)
         if type(table := getattr(new, name)) is Table and id(table) not in live:
             memory.tables.keep(table)
-    memory.claim(copies)
     return new

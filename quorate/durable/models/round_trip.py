@@ -15,7 +15,6 @@ from typing import Any
 from quorate.core.values.partly_set import PartlySet
 from quorate.core.values.text import type_and_size
 
-from .owners import converting
 from .records import ATOMS, Shape, assign, attributes, given_in, is_of_sdk, no_field, set_given, shape_of
 from .snapshot import Snapshot
 from .unstorable import Unstorable
@@ -62,21 +61,18 @@ class RoundTrip:
             self.replacements += 1
             if fixed or shared:
                 return loaded
-            with converting(value):
-                _take_keys(value, loaded)
+            _take_keys(value, loaded)
         if mend and shared:  # the two places declare different types
             return loaded
         if mend and fixed:  # the program may refer to the other members
             if not shape:
                 return tuple.__new__(kind, (dict(enumerate(value)) | dict(mend)).values())
             value, mend = loaded, [*attributes(value, shape).items(), *mend]
-        if mend:
-            with converting(value):
-                for at, one in mend:
-                    if shape:
-                        assign(value, shape, at, one)
-                    else:
-                        value[at] = one  # pyright: ignore[reportIndexIssue]  # only mutable values are mended
+        for at, one in mend:
+            if shape:
+                assign(value, shape, at, one)
+            else:
+                value[at] = one  # pyright: ignore[reportIndexIssue]  # only mutable values are mended
         return value
 
     def _frozendict(self, value: Any, loaded: Any) -> Any:

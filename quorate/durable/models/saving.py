@@ -4,7 +4,7 @@ from enum import Enum
 
 from quorate.durable.transactions.parts import Changes
 
-from .borders import keep_loaded, leave, require_unshared, take
+from .borders import leave, require_unshared, take
 from .checking import checked_row, checked_values
 from .draft import Draft, come_back
 from .flattener import checked_fields
@@ -56,7 +56,6 @@ def commit(memory: Memory) -> Changes:
             if type(row.snapshot.value) not in ATOMS:
                 take(memory, row.snapshot, one.source.snapshot_of(key), one.source.path)
         require_unshared(memory)
-        keep_loaded(memory)
         before = census(memory.snapshots()) if memory.unknown.any else None
         places = None
         if trip.shares or memory.homes:
@@ -81,7 +80,7 @@ def commit(memory: Memory) -> Changes:
             growth.update(early)
             growth.subtract(before)
             memory.unknown.warn_of_dropped(growth)
-    elif drafts or (memory.owner is not None and (memory.owner.shared_at or memory.owner.borrowed)):
+    elif drafts or (memory.owner is not None and memory.owner.shared_at is not None):
         require_unshared(memory)
     for field, assigned, encoded in drafts:
         field.snapshot.accept(assigned)

@@ -14,7 +14,7 @@ from .snapshot import Snapshot
 from .unknown import UnknownFields
 
 Place = tuple[str, bytes | None]  # a field, and the key of a row
-Homes = dict[int, Place | None]  # by the id of each shared object: the place that keeps it, if any
+Homes = dict[int, Place | None]  # by the id of each shared object: the place that keeps it
 
 
 def homes_after(homes: Homes, before: dict[Place, Snapshot], after: list[Snapshot]) -> Homes:
@@ -63,30 +63,13 @@ class Separation:
         self._homes = homes
         self._unknown = unknown
         self._seen: dict[int, object] = {}
-        self._ahead: Counter[int] = Counter()  # how often the walk has yet to meet each object of `homes`
 
-    def of(self, snapshot: Snapshot, place: Place) -> Any:
-        """Its value, or a copy, in which no object belongs to another place."""
-        self._ahead = Counter(filter(self._homes.__contains__, map(id, snapshot.objects())))
-        return self._own(snapshot.value, place)
-
-    def _copies(self, members: dict[Any, Any], place: Place) -> list[tuple[Any, Any]]:
-        """It begins with the objects that it looks for, so that one new member of a long list takes few steps."""
-        first = {at: one for at, one in members.items() if id(one) in self._ahead}
-        copies = []
-        for at, one in (first | members).items():
-            if not self._ahead:
-                break
-            if (own := self._own(one, place)) is not one:
-                copies.append((at, own))
-        return copies
-
-    def _own(self, value: Any, place: Place) -> Any:
+    def own(self, value: Any, place: Place) -> Any:
+        """The value, or a copy, in which no object belongs to another place."""
         if (members := members_of(value)) is None:
             return value
-        if (times := self._ahead.pop(id(value), 0)) > 1:
-            self._ahead[id(value)] = times - 1
-        shape, copies = shape_of(type(value)), self._copies(members, place)
+        shape = shape_of(type(value))
+        copies = [(at, own) for at, one in members.items() if (own := self.own(one, place)) is not one]
         new = value
         if is_fixed(value):
             new = with_members(value, copies) if copies else value

@@ -196,13 +196,11 @@ class Snapshot:
         also_value: int = 0,
         apart_from: "Snapshot | None" = None,
         beside: "Collection[Snapshot]" = (),
-        among: Container[int] | None = None,
     ) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
         The library's only references must be this snapshot, one for each object whose id is `also_in` or in `OWNED`, and `also_value` to the value.
         The objects of the snapshot `apart_from` do not count. The snapshots `beside` count as parts of this one.
-        If `among` is given, only the objects with those ids count.
         """
         whole = self._joined(beside) if beside else self
         objects = whole.objects()
@@ -213,8 +211,6 @@ class Snapshot:
             )
         ignored = () if apart_from is None else apart_from.ids()
         for index, key in enumerate(list(map(id, objects))):
-            if among is not None and key not in among:
-                continue
             own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
             own += key in OWNED
             if key not in ignored and sys.getrefcount(objects[index]) > own + 1:  # and the argument

@@ -5,12 +5,12 @@ take the changes back, and `begin` and `end` around each transaction. `loading.p
 
 * After `changes`, the instance equals what a load would return. After `end`, no two places share an object.
 * A write is saved, or its transaction fails. `outdated.py` watches what has left the state, and a replaced table is read-only.
-* An assigned instance is copied at once, and any other value that comes into the state by `end`. `owners.py` covers the time between.
+* No two objects share a mutable value. An assigned instance is copied, and `owners.py` refuses the rest.
 * A reference count only spares work whose result the program could not see.
 * A field or a row that the program has not changed is never written again, unless a default factory has added to it.
 * The first change also stores the defaults of all other fields, so a later default applies only to new objects.
-* Apart from those copies, the instance and the objects in it keep their identity, also through `forget`.
-  So a reference that the program keeps stays valid. Where that is impossible, a change through such a reference fails its message.
+* The instance and the objects in it keep their identity, also through `forget`. So a reference that the program keeps stays valid.
+  Where that is impossible, a change through such a reference fails its message.
 """
 
 import sys
@@ -20,7 +20,7 @@ from typing import Any
 from quorate.core import Codec
 from quorate.durable.transactions.parts import Changes, Readable
 
-from .borders import UNSEEN, glance, ids_in_state, require_unshared
+from .borders import UNSEEN, ids_in_state, require_unshared
 from .comparing import has_changed
 from .flattener import flatten
 from .guard import Guard
@@ -67,8 +67,6 @@ class ModelState:
             if type(new := getattr(memory.instance, name, None)) is dict:
                 with memory.lock:
                     memory.tables.wrap(memory.instance, new)
-        if memory.owner is not None:
-            glance(memory)
         return memory.instance
 
     def shows(self, instance: object) -> bool:
@@ -147,22 +145,18 @@ class ModelState:
         return bool(memory.outdated) and Why.COPIED in memory.outdated.accept_edits()
 
     def end(self) -> None:
-        """Make the state independent, as a load would: of all that it has borrowed, and each place of the others."""
+        """Make the state independent, as a load would: of the tables that were assigned, and each place of the others."""
         memory = self.memory
         UNSEEN.pop(memory, None)
         if memory.marks:
             drop_marks(memory)
-        memory.glanced.clear()
-        tables, outdated, owner = memory.tables, memory.outdated, memory.owner
-        assert owner is not None
-        if not (
-            owner.borrowed or memory.homes or tables.assigned or tables.given or outdated.leaving or outdated
-        ):
+        tables, outdated = memory.tables, memory.outdated
+        if not (memory.homes or tables.assigned or tables.given or outdated.leaving or outdated):
             return
         with memory.lock:
+            memory.outdated.release_sources()
             memory.tables.end(memory.instance)  # early, so that they keep the original rows
-            memory.homes = memory.homes | dict.fromkeys(tables.take_new_ids() | self._still_borrowed(owner))
-            owner.return_borrowed()
+            memory.homes = memory.homes | dict.fromkeys(memory.tables.take_new_ids())
             if memory.homes:
                 self._separate()
             memory.outdated.readmit(memory.saved_ids())
@@ -185,16 +179,6 @@ class ModelState:
         if self.memory.owner is not None:
             self.memory.owner.stop()
 
-    def _still_borrowed(self, owner: Owner) -> set[int]:
-        """The ids of the values to copy. The state keeps those that the program has let go of, since nobody can tell."""
-        memory, held, free = self.memory, set[int](), set[int]()
-        for one in memory.places().values() if owner.borrowed else ():
-            if ids := owner.borrowed.keys() & one.snapshot.ids():
-                is_held = one.snapshot.is_held(memory.unknown.by_id, also_value=1, among=ids)
-                (held if is_held else free).update(ids)
-        owner.keep(free - held)
-        return held
-
     def _separate(self) -> None:
         memory = self.memory
         homes, memory.homes = memory.homes, {}
@@ -203,9 +187,9 @@ class ModelState:
             if not homes.keys().isdisjoint(map(id, one.snapshot.objects())):
                 path = f"{STATE}.{name}" if key is None else memory.tables[name].source.path_of(key)
                 former.append((one.snapshot, path))
-                one.snapshot = flatten(separation.of(one.snapshot, (name, key)), memory.unknown)[1]
+                one.snapshot = flatten(separation.own(one.snapshot.value, (name, key)), memory.unknown)[1]
                 if isinstance(one, Field):
                     memory.claim(one.snapshot)
                     one.draft = None
                     assign(memory.instance, memory.schema.shape, name, one.snapshot.value)
-        memory.outdated.add_sources(former, memory.snapshots())
+        memory.outdated.add(former, Why.COPIED, memory.snapshots())

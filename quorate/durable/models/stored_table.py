@@ -152,7 +152,7 @@ class StoredTable:
             value = self.validate(plain := self._layout.decode(data), self._overrule)
             if supplied := self._unknown.collect(plain, value):
                 value = private_copy(value, self._unknown)  # a default factory may return a constant
-            self.known[encoded] = Row(flatten(value, self._unknown)[1], data, supplied, is_loaded=True)
+            self.known[encoded] = Row(flatten(value, self._unknown)[1], data, supplied)
         except (Unstorable, DecodeError) as error:
             raise unreadable(self.path_of(encoded) + getattr(error, "path", ""), error) from error.__cause__
         if self._on_load is not None:

@@ -24,9 +24,6 @@ class Keeper(Protocol):
     def require_table(self, table: "Table[Any, Any]", /) -> None:
         """Raises `EncodeError` if it was replaced."""
 
-    def borrow(self, values: list[Any], path: str, /) -> None:
-        """The program puts these into the state, and has not changed them through it yet."""
-
     def row_read(self, table: "Table[Any, Any]", key: object, row: object, /) -> None: ...
 
 
@@ -91,8 +88,6 @@ class Table(MutableMapping[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         if self._quorate_keeper and (keeper := self._quorate_keeper()):
             keeper.require_table(self)
-            if type(value) not in ATOMS:
-                keeper.borrow([value], self._quorate_rows.path())
         self._quorate_rows.put(key, value)
 
     def __delitem__(self, key: K) -> None:

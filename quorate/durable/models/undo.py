@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from .borders import give_back, keep_loaded, leave, look_at_others, unsaved
+from .borders import give_back, leave, look_at_others, unsaved
 from .memory import STATE, Mark, Memory
 from .outdated import Why
 from .records import reset, set_given
@@ -49,7 +49,6 @@ def forget(memory: Memory, block: object = None) -> None:
         if memory.owner is not None:
             for snapshot, path in unsaved(memory):
                 give_back(memory, snapshot, path)
-            keep_loaded(memory)
             look_at_others(memory)  # the undo may also take back their writes
             memory.outdated.contest()
         memory.outdated.restore()

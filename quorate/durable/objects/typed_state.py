@@ -367,10 +367,6 @@ class ModelView:
     def began(self) -> None:
         self._refusal = None
         UNSEEN[self._own.memory] = self._thread
-        outdated = self._own.outdated
-        outdated.has_waited = not outdated  # then it needs no answer
-        if outdated:
-            get_running_loop().call_soon(setattr, outdated, "has_waited", True, context=Context())
         if self._own.begin():
             self._host.warn(EDITED, loss=True)
         if self._own.changed():

@@ -86,12 +86,10 @@ class Actor:
 
     def step(self, kind, *args):
         if not self.is_open:
-            self.is_open, self.stored.state.outdated.has_waited = True, False
+            self.is_open = True
             self.stored.state.begin()
             if self.stored.state.changed():  # the other one has changed a constant that this one has
                 self.stored.state.forget()
-        for memory in UNSEEN.keys() - {self.stored.state.memory}:
-            memory.outdated.has_waited = True
         UNSEEN[self.stored.state.memory] = get_ident()
         try:
             getattr(self, kind)(*args)

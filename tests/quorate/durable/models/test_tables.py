@@ -77,9 +77,7 @@ def test_a_message_loads_and_writes_only_the_rows_that_it_touches():
 def test_a_kept_row_and_a_kept_part_of_one_are_still_saved():
     with (stored := filled(2)).message() as state:
         row, notes = state.history[0], state.history[1].notes
-        state.history[2] = Payment()
-    with stored.message():
-        new = state.history[2]
+        new = state.history[2] = Payment()
     notes.append("undone")
     stored.state.forget()
     with stored.message():

@@ -204,10 +204,9 @@ def test_two_objects_can_assign_the_same_constant():
 
 
 def test_a_conversion_in_a_tuple_leaves_its_other_members_in_place():
-    with (stored := Stored(holding(tuple[list[int], Decimal]))).message() as state:
+    with Stored(holding(tuple[list[int], Decimal])).message() as state:
         state.x = (kept := [1]), 0
-        stored.state.changes()
-        assert state.x[0] is kept
+    assert state.x[0] is kept
 
 
 async def leave_behind(self):

@@ -18,7 +18,6 @@ from quorate.core import Codec
 from quorate.durable.models.owners import OWNED
 from quorate.durable.models.state import ModelState
 from quorate.durable.transactions.parts import Parts
-from quorate.jepsen_like import Simulation, simulate
 from tests.quorate.durable.models.support import Stored, holding
 
 from .support import Bench, Purse, Refusal, Typed, on_bench
@@ -53,10 +52,6 @@ class Keeps(Typed):
         self.helper = SimpleNamespace(purse=self.state, rows=self.state.rows, row=self.state.rows[1])
         self.tag = self.state.tags.append
 
-    async def keep_row(self):
-        """The state has a copy of the row that `take_over` has put into it."""
-        self.helper.row = self.state.rows[1]
-
 
 @pytest.mark.parametrize(
     ("removal", "write"),
@@ -78,7 +73,6 @@ class Keeps(Typed):
 async def test_a_write_through_what_has_left_the_state_fails_each_time(
     bench, removal, write, reference_counts
 ):
-    await bench.do(Keeps.keep_row)
     await bench.do(doing(removal))
     before = await bench.ref.call(Keeps.read)
     for _ in range(2):
@@ -89,7 +83,6 @@ async def test_a_write_through_what_has_left_the_state_fails_each_time(
 
 @on_bench(Keeps)
 async def test_a_write_through_what_has_stayed_or_come_back_is_saved(bench, reference_counts):
-    await bench.do(Keeps.keep_row)
     await bench.do(doing("self.state = replace(self.state, cents=1); self.tag('a'); del self.helper.rows[1]"))
     await bench.do(doing("self.helper.row.append(1); self.helper.rows[2] = self.helper.row"))
     await bench.do(doing("self.helper.row.append(2); self.tag('b')"))
@@ -130,8 +123,9 @@ async def test_a_write_through_what_an_undo_has_removed_fails(bench, assignment,
         "self.state = new = Purse(); new.cents = 1",
         "tags = []; self.state = Purse(tags=tags); tags.append('a')",
         "new = self.state = Purse(); new.rows[1] = []",
-        "old, self.state = self.state, Purse(); old.cents += 1",
+        "old, self.state = self.state, Purse(); old.tags.append('a')",
         "old, self.state.rows = self.state.rows, {}; old[1] = []",
+        "row = self.state.rows[1] = []; self.state = Purse(); row.append(1)",
     ],
 )
 @on_bench(Typed)
@@ -220,7 +214,7 @@ PUTS = {
 @pytest.mark.parametrize("first", ["commits", "fails", "stops", "waits"])
 @pytest.mark.parametrize("put", PUTS)
 @on_bench(Typed)
-async def test_a_second_object_cannot_put_a_changed_constant_into_its_state(bench, put, first):
+async def test_a_second_object_cannot_put_a_constant_into_its_state(bench, put, first):
     make, code = PUTS[put]
     method = doing(code, constant=make())
 
@@ -254,132 +248,11 @@ async def test_a_refused_object_leaves_nothing_in_the_state_that_has_the_constan
     await bench.do(lambda self: setattr(self.state, "tags", constant))
     waiting = bench.do(lambda self: asyncio.sleep(1))
     await asyncio.sleep(0.5)
-    meddling = other(bench, "b").do(meddle)
-    with stale():
-        await waiting
-    with shared():
-        await meddling
+    for call in (other(bench, "b").do(meddle), waiting)[::-1]:
+        with shared():
+            await call
     await bench.do(lambda self: self.state.tags.append("b"))
     assert await bench.stored() == {"tags": ["a", "b"]}
-
-
-@dataclass
-class Line:
-    text: str
-    weight: float = 1  # which the commit makes a float
-
-
-@dataclass
-class Talk:
-    lines: list[Line] = field(default_factory=list)
-    rows: quorate.Table[int, Line] = field(default_factory=quorate.Table)
-
-
-def chats(code, constant):
-    class Chat(quorate.Durable[Talk]):
-        async def begin(self, more=""):
-            doing(f"{code}; {more}", prompt=constant[0], constant=constant)(self)
-            await asyncio.sleep(1)
-
-        def edit(self):
-            for line in (*self.state.lines, *self.state.rows.values()):
-                line.text += self.name
-
-        def read(self):
-            return [line.text for line in (*self.state.lines, *self.state.rows.values())]
-
-    return Chat
-
-
-def with_chats(kind, body):
-    async def main():
-        async with Simulation(seed=1, nodes=1, exports=[kind]) as sim:
-            await (node := sim.node("n1")).ready()
-            await body(*(node.entity(kind, key) for key in "abc"))
-
-    simulate(main)
-
-
-BEGINNINGS = {
-    "self.state.lines = constant": "self.state.lines[0]",
-    "self.state.lines.append(prompt)": "self.state.lines[0]",
-    "self.state.lines = [prompt, *self.state.lines]": "self.state.lines[0]",
-    "self.state.rows[0] = prompt": "self.state.rows[0]",
-    "self.state.rows = {0: prompt}": "self.state.rows[0]",
-}
-
-
-@pytest.mark.parametrize("code", BEGINNINGS)
-def test_objects_share_a_constant_and_later_messages_change_only_their_copies(code, reference_counts):
-    chat = chats(code, constant := [Line("hi ")])
-
-    async def body(a, b, c):
-        await asyncio.gather(a.call(chat.begin), b.call(chat.begin))
-        await a.call(chat.edit)
-        await c.call(chat.begin)
-        await c.call(chat.edit)
-        assert [await one.call(chat.read) for one in (a, b, c)] == [["hi a"], ["hi "], ["hi c"]]
-
-    with_chats(chat, body)
-    assert constant == [Line("hi ")]
-
-
-@pytest.mark.parametrize("then", ["pass", "self.state.lines, self.state.rows = [], {}"])
-@pytest.mark.parametrize("code", BEGINNINGS)
-def test_a_constant_that_changes_in_the_message_that_puts_it_in_reaches_no_other_state(code, then):
-    chat = chats(code, [Line("hi ")])
-
-    async def body(a, b, _):
-        await a.call(chat.begin, f"{BEGINNINGS[code]}.text += 'secret'; {then}")
-        with shared():
-            await b.call(chat.begin)
-        assert await b.call(chat.read) == []
-
-    with_chats(chat, body)
-
-
-def test_all_messages_that_have_a_constant_fail_if_one_changes_it():
-    chat = chats("self.state.lines.append(prompt)", [Line("hi ")])
-
-    async def body(a, b, _):
-        waiting = asyncio.create_task(a.call(chat.begin, "self.state.lines"))
-        await asyncio.sleep(0.5)
-        for call in (b.call(chat.begin, "self.state.lines[0].text += 'secret'"), waiting):
-            with shared():
-                await call
-        assert await a.call(chat.read) == []
-
-    with_chats(chat, body)
-
-
-@pytest.mark.parametrize(
-    "assignment",
-    ["self.kept = self.state.tags = ['a']", "self.state = Purse(tags=(t := ['a'])); self.kept = t"],
-)
-@on_bench(Typed)
-async def test_a_repeated_write_through_what_the_state_has_copied_fails_again(bench, assignment):
-    await bench.do(doing(assignment))
-    for _ in range(2):
-        with stale():
-            await bench.do(doing("self.kept[0] = 'b'"))
-
-
-def test_a_stream_keeps_writing_to_what_it_has_put_into_the_state():
-    class Chat(quorate.Durable[Talk]):
-        async def answer(self):
-            self.state.lines.append(line := Line(""))
-            for word in "ab":
-                line.text += word
-                yield word
-
-        def read(self):
-            return self.state.lines
-
-    async def body(a, *_):
-        assert [word async for word in a.stream(Chat.answer)] == ["a", "b"]
-        assert await a.call(Chat.read) == [Line("ab")]
-
-    with_chats(Chat, body)
 
 
 @pytest.mark.parametrize("table", [dict, quorate.Table])
@@ -475,12 +348,9 @@ async def test_the_source_of_a_state_may_be_changed_and_assigned_again(bench, re
 @pytest.mark.parametrize(
     "code",
     [
-        "row = self.state.rows[1]; self.state = deepcopy(self.state); row.append(2)",
         "row = self.state.rows[1]; self.state.rows = deepcopy(self.state.rows); row.append(2)",
         "row = self.state.rows[1]; self.state.rows = dict(self.state.rows); row.append(2)",
         "old, row = self.state.rows, self.state.rows[1]; self.state.rows = {}; row.append(2); self.state.rows = old",
-        "old = self.state; self.state = Purse(); self.state.tags.append(old.tags.pop())",
-        "old = self.state; self.state = Purse(); old.tags.append('b'); self.state = old",
         "tags = self.state.tags = []; self.state.cents += 1; tags.append('b'); self.state.tags.append(tags[0])",
     ],
 )
@@ -491,6 +361,15 @@ async def test_a_message_leaves_what_plain_python_would(bench, code, reference_c
         await bench.do(doing(line))
         doing(line)(plain)
     assert Purse(**await bench.stored()) == plain.state
+
+
+@on_bench(Typed)
+async def test_a_write_to_a_stored_row_of_a_replaced_state_fails(bench, reference_counts):
+    await bench.do(doing("self.state.rows[1] = [1]"))
+    with stale():
+        await bench.do(doing("row = self.state.rows[1]; self.state = deepcopy(self.state); row.append(2)"))
+    await bench.do(doing("self.state.rows[1].append(3); self.state = deepcopy(self.state)"))
+    assert await bench.stored() == {"rows": {1: [1, 3]}}
 
 
 @pytest.mark.parametrize("then_s", [None, 1])
@@ -537,7 +416,7 @@ async def test_a_loaded_value_belongs_to_its_object(bench, part, put, reference_
 
 @on_bench(Typed)
 async def test_no_state_is_copied_from_a_constant_that_another_object_may_have_changed(bench):
-    misuse = doing("self.state.tags = tags; self.state.tags.append('b')", tags=(tags := ["a"]))
+    misuse = doing("self.state.tags = tags", tags=(tags := ["a"]))
     await other(bench, "a").do(misuse)
     with shared():
         await other(bench, "b").do(misuse)
