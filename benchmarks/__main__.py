@@ -15,6 +15,7 @@ from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
 from .rows import (
     classes,
+    connections,
     cuts,
     encryption,
     failover,
@@ -67,6 +68,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "reminders": reminders.rows,
     "simulation": simulation.rows,
     "singletons": singletons.rows,
+    "connections": connections.rows,
     "saves": saves.rows,
     "placement": placement.rows,
     "outages": outages.rows,
@@ -80,6 +82,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
 LARGE = (
     "reminders",
     "singletons",
+    "connections",
     "saves",
     "placement",
     "outages",

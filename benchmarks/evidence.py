@@ -42,6 +42,7 @@ ALL_ANSWER = f"until all answer after `kill -9`, {NEARBY}"
 MANY, ONE_KEY, ONE = "Writes, 64 clients on 64 keys", "Writes, 64 clients on one key", "Writes, 1 client"
 TRANSFERS, SERVED = "Transfers, 64 clients", "PostgreSQL, behind HTTP"
 OUTAGE = "An outage of 60 s, with a grace"
+GATEWAY = "30,000 connections on three gateways, of which one is lost"
 LINES = (
     Line("register", "Raft", "Registrations, 64 clients"),
     Line("register-one", "Raft", "Registrations, 1 client"),
@@ -132,6 +133,8 @@ LINES = (
         Line("balance-100", "simulated", f"100 singletons, {what}", index)
         for index, what in enumerate(FORWARD)
     ),
+    Line("connections", "Raft", f"{GATEWAY}: from its session's end until all are registered and listed"),
+    Line("connections", "Raft", f"{GATEWAY}: other claims that are lost", figure=1),
 )
 ROWS = list(dict.fromkeys(line.row for line in LINES))
 # Their peer is Quorate itself, and would take minutes.
