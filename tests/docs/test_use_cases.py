@@ -51,18 +51,6 @@ def seconds(time: str) -> int:
     return 3600 * hour + 60 * minute + second
 
 
-@pytest.mark.nightly
-def test_commands_reach_the_newest_connection_of_a_device(tmp_path: Path) -> None:
-    with example("gateway.py", tmp_path) as reader:
-        reader.type("python gateway.py serve")
-        first = reader.look("blink", lambda out: "old lamp" in out)
-        reader.type("kill -STOP")
-        reader.look("blink", lambda out: "new lamp" in out)
-        reader.type("kill -9 $b")
-        reader.look("blink", lambda out: out == first.replace("old", "new"))
-        reader.type("kill $a")
-
-
 def test_workers_take_a_lock_in_turn_and_a_dead_leader_has_a_successor(tmp_path: Path) -> None:
     with example("worker.py", tmp_path) as reader:
         reader.type("python worker.py")

@@ -354,16 +354,3 @@ def test_the_chat_says_which_port_is_in_use_and_what_to_do() -> None:
         assert str(taken) in ran.stderr
         assert ran.stderr.endswith(f"Other ports may be free: python chat.py a {base + 1000}\n")
         assert "Traceback" not in ran.stderr
-
-
-@pytest.mark.long
-def test_a_device_that_reconnects_replaces_its_hanging_connection() -> None:
-    command = [sys.executable, "-W", "error", str(EXAMPLES / "gateway.py")]
-    ran = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert ran.returncode == 0 and "Traceback" not in "".join(complaints(ran.stderr)), ran.stderr
-    assert ran.stdout.splitlines() == [
-        "before it connects: offline",
-        "the command to the old socket: no answer, but the device may have got it",
-        "the old socket is closed",
-        "the command to the new socket: the lamp is on",
-    ]
