@@ -37,7 +37,7 @@ class _Run:
 
 
 def check_restarts(history: History) -> Verdict:
-    """Check that no merge restarts an object, and that no object restarts again and again.
+    """Check that no merge restarts an object, that no state which it cannot read ends it, and that no object restarts again and again.
 
     Expects the notes of f "tally" that `workloads/tallies.py` makes. A restart is a `take_over` on the node and in the session of the
     one before. Its causes are an error of the object, and a stop that names one, such as a write that has failed.
@@ -51,7 +51,9 @@ def check_restarts(history: History) -> Verdict:
             own[-1].notes.append(note)
     problems: list[str] = []
     for key, own in runs.items():
-        problems += [f"{key}: {text}" for text in (*_disturbed_merges(own), *_loops(own))]
+        problems += [
+            f"{key}: {text}" for text in (*_disturbed_merges(own), *_ends_by_reading(own), *_loops(own))
+        ]
     starts = sum(map(len, runs.values()))
     return judge("restarts", problems, starts, f"{starts:,} starts")
 
@@ -77,6 +79,14 @@ def _is_beside_merge(handed: Op, run: _Run, later: _Run) -> bool:
     steps = [note for note in (*run.notes, *later.notes) if note.value["what"] != "saved"]
     whats, place = [note.value["what"] for note in steps], steps.index(handed)
     return whats[place - 1] == "merged" or whats[place + 1 : place + 2] == ["offered"]
+
+
+def _ends_by_reading(runs: Sequence[_Run]) -> Iterator[str]:
+    """A state with a later version has to wait for a node that can read it."""
+    for run in runs:
+        end = run.first("failed", "handed over")
+        if end is not None and end.value.get("is_unreadable"):
+            yield f"a state that {end.value['node']} cannot read has ended the object (entry {end.index})"
 
 
 def _loops(runs: Sequence[_Run]) -> Iterator[str]:

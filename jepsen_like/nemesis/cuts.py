@@ -13,6 +13,9 @@ from .fault import OWNER, Fault, Moment, Plan
 
 SUCCESSOR = "harness: an object starts while the state of its last owner is parked"
 """A workload with long cuts may pass this to `reachable`, and so has some of those nodes killed."""
+ONLY_CUTS_CHANCE = 0.35
+"""That a run with long cuts has no other faults. Those often end the processes before a parked state is merged, and an outage keeps
+the next owner from starting."""
 CUTS = ("database-cut", "partition-one")  # the first that a run has separates a node from its store
 OUTAGES = ("database-away", "database-silent")
 AT_WORK = Moment(0.1, OWNER)  # during a deploy, one node may own nearly all objects
@@ -34,7 +37,8 @@ def long_cuts(
     In a round, two owners are cut off at overlapping times. A third cut waits for a node that reaches `mark`.
     A database may also fail for all nodes. A node may be killed when it reaches `SUCCESSOR`.
     All nodes may be stopped before the two cuts heal, as by an operator who answers the partition with a restart. The nodes that are
-    cut off stop last, so no owner is left to take their states.
+    cut off stop last, so no owner is left to take their states. The first of them returns first, so the next owners meet both
+    cases: the node of a state is back, and it is still away.
     """
     cuts = [kind for kind in CUTS if kind in kinds]
     outages = [kind for kind in OUTAGES if kind in kinds]
@@ -76,7 +80,8 @@ def long_cuts(
             )
         if stops:
             early_s, late_s = round(heal_s - seconds(1.2, 1.5), 3), round(heal_s - seconds(0.05, 0.2), 3)
+            late = {first: (late_s, 0.7), second: (late_s, 0.9)}
             for node in nodes:
-                at_s, lasts = (late_s, 0.8) if node in (first, second) else (early_s, 2.3)
+                at_s, lasts = late.get(node, (early_s, 2.3))
                 faults.append(Fault(at_s, DRAIN, seconds(lasts, lasts + 0.1), (node,)))
     return tuple(faults)

@@ -47,7 +47,6 @@ CLASSES: dict[str, Kind] = {f"tally/{number}": kind for number, kind in enumerat
 """A class has the name of its first object. That object calls only later ones, so that no calls wait for each other."""
 IN_FEW_PARTITIONS = [name for name, kind in CLASSES.items() if kind == "partitioned singleton"][::2]
 RENEWED = [name for name, kind in CLASSES.items() if kind == "partitioned singleton"] + ["tally/0", "tally/3"]
-WITH_NEIGHBOURS = 12  # of the first classes, each has a second object, which may be deleted
 FULL_CHANCE = 0.1  # that a run has a class whose states fill a checkpoint
 
 ADD_S, DELETE_S = 0.8, 2.0
@@ -63,15 +62,16 @@ REST_S = 12.0  # a new state of a deleted object could keep the old one from com
 MIXED_S = 8.0  # after the heal, for which an old node may be offered a state that it cannot read
 MERGED_S = 150.0  # after that, until all states are merged
 LOOK_S = 2.0
+LEASE_LOOK_S = 0.1
 EXITS = ("killed", "crashed", "failed", "stopped")
 
 
 @cache
 def deletable_keys() -> tuple[str, ...]:
-    """These objects neither call others nor are called by them. Each shares its partition, if it has one, with the first of its class."""
+    """The second object of each class, in the partition of the first, if that has one. It neither calls others nor is called by them."""
     return tuple(
         f"{name}/1" if CLASSES[name] == "singleton" else next(neighbours(name, name, prefix=name))
-        for name in list(CLASSES)[:WITH_NEIGHBOURS]
+        for name in CLASSES
     )
 
 
@@ -220,8 +220,24 @@ class HandoffWorkload(SingletonsWorkload):
         async def play(process: Process) -> None:
             await report_pulses(context, node, here)
 
+        async def watch(process: Process) -> None:
+            await self._report_orphans(context, here)
+
         here = self._nodes[node]
         self.players[here.name] = here.spawn(play)
+        here.spawn(watch)
+
+    async def _report_orphans(self, context: RunContext, node: Node) -> None:
+        """Look at the lease, because the objects of a node with a grace stop only long after others have taken them over."""
+        had_lease = False
+        while True:
+            has_lease = bool(node.store.session.valid())
+            if had_lease and not has_lease:
+                for key in deletable_keys():
+                    if self._owns(node, key):
+                        context.tell(self._orphan, key)
+            had_lease = has_lease
+            await context.sleep(LEASE_LOOK_S)
 
     async def begin(self, context: RunContext) -> None:
         """A simulated cluster has started with the old version, so its canary is replaced now."""
@@ -282,10 +298,13 @@ class HandoffWorkload(SingletonsWorkload):
         """
         keys = [*CLASSES, *deletable_keys()]
         for key in self.context.stream.sample(keys, len(keys)):
-            status = node.singletons.status_of(self.owned_as(node, key))
-            if status is not None and status.owner == node.name:
+            if self._owns(node, key):
                 return key
         raise Skipped
+
+    def _owns(self, node: Node, key: str) -> bool:
+        status = node.singletons.status_of(self.owned_as(node, key))
+        return status is not None and status.owner == node.name
 
     async def _delete_orphan(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         """A singleton that does not rest afterwards gets a first state, to which its parked state must add nothing."""
@@ -330,7 +349,7 @@ class HandoffWorkload(SingletonsWorkload):
             else:
                 await node.singletons.remove(op.key, timeout_s=DELETE_S)
         except (CallError, SingletonError) as error:
-            if op.value is not None and isinstance(error, CallError):
+            if op.value is not None and (isinstance(error, CallError) or error.outcome != "no"):
                 self.context.tell(self._delete_again, op.key)
             return "fail" if error.outcome == "no" else "info", {"error": type(error).__name__}
         return "ok", None
@@ -370,9 +389,9 @@ class HandoffWorkload(SingletonsWorkload):
         self._offers[key, fence] += 1
         return self._offers[key, fence]
 
-    def orphan(self, context: RunContext, key: str) -> None:
+    def _orphan(self, context: RunContext, key: str) -> None:
         """The owner of this object has lost its lease. It is usually deleted then, and often left alone afterwards."""
-        if key in deletable_keys() and context.stream.chance(0.9):
+        if context.stream.chance(0.9):
             self._orphans.append(key)
             if context.stream.chance(0.8):
                 self._resting_until_s[key] = context.now + REST_S

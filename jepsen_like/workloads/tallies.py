@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import ClassVar, NotRequired, Protocol, TypedDict
 
 from quorate.consensus import StoreError
-from quorate.core import Pid, QuorateError, timeout
+from quorate.core import DecodeError, Pid, QuorateError, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.nemesis.cuts import SUCCESSOR
 from quorate.jepsen_like.observers import ShardObserver, is_in_open_shard
@@ -60,7 +60,6 @@ class Surroundings(Protocol):
     async def call(self, node: Node, key: str, method: int, addition: Addition, within_s: float) -> None: ...
     def owned_as(self, node: Node, key: str) -> object: ...
     def count_offer(self, context: RunContext, key: str, fence: int) -> int: ...
-    def orphan(self, context: RunContext, key: str) -> None: ...
 
 
 class Tally(Drawn):
@@ -105,10 +104,11 @@ class Tally(Drawn):
             cause = "deletion"
         elif cause is None and isinstance(reason, StoreError):
             cause = "store"
-        self._tell("handed over", ids=self._ids[:], cause=cause)
+        self._tell(
+            "handed over", ids=self._ids[:], cause=cause, is_unreadable=isinstance(reason, DecodeError)
+        )
         if cause == "lease":
             self.around.cut_off[self.name] = self.pid.node
-            self.around.context.tell(self.around.orphan, str(self.name))
 
     # Hooks
 

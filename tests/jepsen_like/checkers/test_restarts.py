@@ -51,6 +51,12 @@ def test_a_stop_with_another_cause_is_not_blamed_on_the_merge(notes):
     assert problems(start(), *notes) == ()
 
 
+def test_a_state_that_an_object_cannot_read_must_not_end_it_even_once():
+    end = {**handed(), "node": "n1", "is_unreadable": True}
+    assert problems(start(), ADDED, end) == ("t: a state that n1 cannot read has ended the object (entry 2)",)
+    assert problems(start(), FAILED, end) == ()
+
+
 def test_an_object_must_not_keep_restarting_without_a_cause():
     restart = [handed(), start()]
     assert problems(start(), *restart * RESTARTS_LIMIT) == ()

@@ -1,6 +1,7 @@
 """The long cuts of the workload `handoff`."""
 
 from quorate.jepsen_like.nemesis.cuts import CUTS, DRAIN, KILL, OUTAGES, SUCCESSOR, long_cuts
+from quorate.jepsen_like.nemesis.outages import Grace
 from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.simulation import Stream
 
@@ -32,6 +33,15 @@ def test_a_kill_waits_for_a_successor_and_the_nodes_that_are_cut_off_stop_last()
             assert sorted(fault.nodes for fault in stops) == [("n1",), ("n2",), ("n3",)]
             assert all(fault.at_s < second.until_s < fault.until_s for fault in stops)
             assert min(stops, key=lambda fault: fault.at_s).nodes not in (first.nodes, second.nodes)
+            assert min(stops, key=lambda fault: fault.until_s).nodes == first.nodes
+
+
+def test_the_outages_of_a_grace_leave_some_runs_to_their_cuts():
+    def plan_of(seed, grace):
+        return RunSpec("handoff", seed=seed, store="sql", grace=grace).random_faults(long_cuts_at="a merge")
+
+    grace = Grace(4.0, ("n1",))
+    assert {plan_of(seed, grace) == plan_of(seed, Grace()) for seed in range(10)} == {True, False}
 
 
 def test_a_saved_run_gets_no_further_faults_or_operations():
