@@ -5,6 +5,7 @@ error (`RunRecord`). Each failing seed is run once more without the bug, because
 found it.
 """
 
+import gc
 import logging
 import multiprocessing
 from collections.abc import Iterator
@@ -57,6 +58,7 @@ def run_of(bug: PlantedBug, seed: int) -> tuple[Verdict, ...]:
         except AssertionError as error:
             return (judge("invariants", [str(error)], 1, "it broke off"),)
         return (judge("invariants", [], 1, "all held"),)
+    gc.collect()  # a simulation is full of reference cycles, and runs without garbage collection
     return run(spec_of(bug, seed)).verdicts
 
 

@@ -22,6 +22,7 @@ from quorate.durable.objects.runtime import DurableRuntime
 from quorate.durable.reminders import state_reminders
 from quorate.durable.transactions import blocks
 from quorate.durable.transactions.journal import Journal
+from quorate.durable.transactions.transaction_machine import Transaction
 from quorate.registry import Claim
 from quorate.registry.groups.copies import Copies
 from quorate.registry.groups.group_machine import Page
@@ -162,7 +163,13 @@ def handoff_loses_state() -> Planted:
 @contextmanager
 def cancelled_retire_stops_saving() -> Iterator[None]:
     """An entity stops saving when its deletion has begun, but ends only if the caller of `retire` waits to the end."""
-    retire, deleted = Activation.retire, Activation.deleted
+    retire, deleted, require_kept = Activation.retire, Activation.deleted, Journal.require_kept
+    left_over: list[Journal] = []  # of the entities whose `retire` was cancelled too late
+
+    async def reply_all_the_same(self: Journal, one: Transaction) -> None:
+        """A second safeguard would fail the later calls."""
+        if self not in left_over:
+            await require_kept(self, one)
 
     def only_stop_saving(self: Activation) -> None:
         if self.shard.policy is not ON_DEMAND:
@@ -181,6 +188,11 @@ def cancelled_retire_stops_saving() -> Iterator[None]:
         try:
             await self.shard.erase(self)
             deleted(self)
+        except asyncio.CancelledError:
+            journal = getattr(self.runtime, "journal", None)
+            if journal is not None and journal.retired is not None:
+                left_over.append(journal)
+            raise
         finally:
             self._retiring = None
             over.set_result(None)
@@ -191,6 +203,7 @@ def cancelled_retire_stops_saving() -> Iterator[None]:
     with (
         patch.object(Activation, "retire", in_the_caller),
         patch.object(Activation, "deleted", only_stop_saving),
+        patch.object(Journal, "require_kept", reply_all_the_same),
     ):
         yield
 
