@@ -1,52 +1,67 @@
 """Holds back the news of an exit while other nodes can still find the process by a name.
 
 So whoever has learned of an exit finds no such process any more, and a look-up pays nothing for that. The news are a `Down`, an exit
-signal, a last reply, and the answer "there is no such process". They keep their order.
+signal, a last reply, and the answer "there is no such process".
 """
 
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Container, Iterator
+from typing import Protocol
 
+from quorate.core.runtime.ports import Clock
 from quorate.core.values.pid import Pid
 
-if TYPE_CHECKING:
-    from .kernel import Kernel
-
-CLEANUP_S = 0.1  # for how long callers wait for a cleanup, which may itself wait for one of them
+CLEANUP_S = 0.1  # for how long a new call waits for a cleanup, which may itself wait for that caller
 
 News = tuple[Callable[..., object], tuple[object, ...]]
 
 
-class HeldExits:
-    """Each of the `holders` says, by a serial, whether a name may still be found. It calls `review` when that may have changed."""
+class _Kernel(Protocol):
+    creation: int
+    clock: Clock
 
-    def __init__(self, kernel: "Kernel") -> None:
+    def in_slices(self, steps: Iterator[None]) -> None: ...
+    def signal(self, act: Callable[..., object], *args: object) -> None: ...
+
+
+class HeldExits:
+    """Each of the `holders` says, by a serial, whether a name may still be found. It calls `review` when that may have changed.
+
+    The tables in `cleanups` have the serials of the processes whose code still runs.
+    """
+
+    def __init__(self, kernel: _Kernel, running: Container[int]) -> None:
         self.holders: list[Callable[[int], bool]] = []
+        self.cleanups = [running]
         self._kernel = kernel
         self._held: dict[int, list[News]] = {}
+        self._refusals: dict[int, list[News]] = {}  # of serials in `_held`
 
-    def hold(self, pid: Pid, tell: Callable[..., object], *args: object) -> bool:
-        """Call `tell(*args)` when the names of an exiting or dead process are free. If they are, only return False."""
-        serial, kernel = pid.serial, self._kernel
-        if pid.creation != kernel.creation:
-            return False
-        if serial not in self._held:
-            if not self._is_found(serial):
-                return False
-            self._held[serial] = []
-            if serial in kernel.cells:
-                kernel.clock.call_later(CLEANUP_S, self._release_if_exiting, serial)
-        self._held[serial].append((tell, args))
-        return True
+    def holds(self, pid: Pid) -> bool:
+        """Whether the news about an exiting or dead process of this node have to wait."""
+        return pid.creation == self._kernel.creation and (
+            pid.serial in self._held or self._is_found(pid.serial)
+        )
 
     def tell(self, pid: Pid, tell: Callable[..., object], *args: object) -> None:
-        """Like `hold`, but call it now if the names are free."""
-        if not self.hold(pid, tell, *args):
+        """Call `tell(*args)` as soon as the names of the process are free, after the earlier news."""
+        if self.holds(pid):
+            self._held.setdefault(pid.serial, []).append((tell, args))
+        else:
             tell(*args)
+
+    def refuse(self, pid: Pid, tell: Callable[..., object], *args: object) -> None:
+        """Like `tell`, for a call that has not begun. It does not wait for a long cleanup."""
+        if not self.holds(pid):
+            tell(*args)
+            return
+        self._held.setdefault(pid.serial, [])
+        if pid.serial not in self._refusals:
+            self._kernel.clock.call_later(CLEANUP_S, self._refuse_in_cleanup, pid.serial)
+        self._refusals.setdefault(pid.serial, []).append((tell, args))
 
     def review(self, serial: int) -> None:
         if serial in self._held and not self._is_found(serial):
-            self._release(serial)
+            self._kernel.in_slices(self._steps(self._refusals.pop(serial, []) + self._held.pop(serial)))
 
     def review_all(self) -> None:
         self._kernel.in_slices(self.review(serial) for serial in list(self._held))
@@ -59,12 +74,9 @@ class HeldExits:
     def _is_found(self, serial: int) -> bool:
         return any(holds(serial) for holds in self.holders)
 
-    def _release_if_exiting(self, serial: int) -> None:
-        if serial in self._held and serial in self._kernel.cells:
-            self._release(serial)
-
-    def _release(self, serial: int) -> None:
-        self._kernel.in_slices(self._steps(self._held.pop(serial)))
+    def _refuse_in_cleanup(self, serial: int) -> None:
+        if serial in self._refusals and any(serial in table for table in self.cleanups):
+            self._kernel.in_slices(self._steps(self._refusals.pop(serial)))
 
     def _steps(self, news: list[News]) -> Iterator[None]:
         for tell, args in news:

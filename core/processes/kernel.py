@@ -101,7 +101,7 @@ class Kernel:
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
-        self.held_exits = HeldExits(self)
+        self.held_exits = HeldExits(self, self.cells)
         self.crashes = self.restarts = 0
         self.task_factory: TaskFinder | None = None  # from its first gated process on
         self.ungated_work: dict[
@@ -205,6 +205,8 @@ class Kernel:
             if cell.pid.serial in serials:
                 self.signal(hook, cell.pid)
         replies = cell.replies_after_exit()
+        if cell.links and self.held_exits.holds(cell.pid):
+            self.in_slices(self._end_linked(cell, list(cell.links)))
         if replies or cell.links or cell.monitored_by:
             self.held_exits.tell(cell.pid, self._announce_exit, cell, replies)
         elif cell.monitors:
@@ -213,6 +215,13 @@ class Kernel:
             self._stop_orphans(cell.pid)
         if self._empty is not None and not self.cells and not self._empty.done():
             self._empty.set_result(None)
+
+    def _end_linked(self, cell: Cell, links: list[Pid]) -> Iterator[None]:
+        """The processes of this node that end with an owner must not run beside its successor, so they do not wait for its names."""
+        for pid in links:
+            if (other := self.find(pid)) is not None and other.ends_with(cell.pid):
+                self.signal(self.emit_exit, cell.pid, pid, cell.reason, True)
+            yield
 
     def _announce_exit(self, cell: Cell, replies: Sequence[Callable[[], object]]) -> None:
         for reply in replies:
@@ -413,7 +422,9 @@ class Kernel:
             missing = no_process(to, self.name)
             if self._stop_announced:
                 missing = NoProcess(f"{self.name} is stopping, and {missing}")
-            if type(to) is not Pid or not self.held_exits.hold(to, request.fail, missing):
+            if type(to) is Pid:
+                self.held_exits.refuse(to, request.fail, missing)
+            else:
                 request.fail(missing)
             return
         try:

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-from quorate.core.errors import CalleeExited
 from quorate.core.processes.calls import Request
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Timer
@@ -83,19 +82,19 @@ class OptionalState:
         waits = self.continues or self.pending_replies or self.replies_after_exit or self.awaiting_exit
         return not (waits or self.running or self.starting) and self.idle_s is None
 
-    def close(self, why: CalleeExited) -> None:
-        """Stop all concurrent calls. Callers that still wait for a reply get `why`."""
+    def close(self, fail: Callable[[Request], object]) -> None:
+        """Stop all concurrent calls, and `fail` those whose callers still wait for a reply."""
         self.stop_timer()
         for call in list(self.running):
             if not call.done:
                 self.pending_replies.pop(call.request, None)
-                call.request.fail(why)
+                fail(call.request)
             if call.driver is not None:
                 call.driver.abandon()
         self.running.clear()
         pending_replies, self.pending_replies = self.pending_replies, {}
         for request in pending_replies:
-            request.fail(why)
+            fail(request)
 
     # -- idle timeouts -------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""The classes in these folders have their former module names on the wire and on disk."""
+"""The classes in these folders and modules have their former module names on the wire and on disk."""
 
 FOLDERS = {
     "quorate.registry.custody": "quorate.registry.singletons.custody",
@@ -17,9 +17,10 @@ FOLDERS = {
 """Today's name of each folder, by its released name."""
 
 _RELEASED = {today: released for released, today in FOLDERS.items()}
+_RELEASED_MODULES = {"quorate.registry.groups.members": "quorate.registry.groups.groups"}
 
 
 def released_name(module: str) -> str:
-    """The name that a module had before its folder moved. Any other name is returned as it is."""
+    """The name that a module had before it moved. Any other name is returned as it is."""
     folder, _, file = str(module).rpartition(".")  # a user's class may have anything as its `__module__`
-    return f"{_RELEASED[folder]}.{file}" if folder in _RELEASED else module
+    return f"{_RELEASED[folder]}.{file}" if folder in _RELEASED else _RELEASED_MODULES.get(module, module)

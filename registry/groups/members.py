@@ -54,8 +54,6 @@ class GroupMember(_Seen, Generic[S_co, M_co]):
     `name` is the name to whose claim the membership is tied, or None.
     """
 
-    _quorate_name = "quorate.registry.groups.groups.GroupMember"  # on the wire and on disk, as released
-
     pid: Pid
     metadata: M_co = cast("M_co", None)
     name: Any = None

@@ -38,6 +38,7 @@ class ProcessWork:
         self._ends: dict[int, asyncio.Future[None]] = {}  # of work that somebody waits for
         self._watches = False
         kernel.exit_hooks.append((self._named, self._process_down))
+        kernel.held_exits.cleanups.append(self._named)
 
     def add(self, pid: Pid) -> None:
         """The process has got a strong name."""

@@ -65,13 +65,11 @@ SIGNALS = (
     Mutant(
         "Down overtakes the answer",
         "processes/kernel.py",
-        "        for reply_after_exit in cell.replies_after_exit():\n            self.signal(cell.as_sender, reply_after_exit)\n"
-        "        if cell.links or cell.monitored_by or cell.monitors:\n",
+        "        for reply in replies:\n",
         "        for ref, on_down in (cell.monitored_by or {}).items():\n"
         "            self.signal(on_down, Down(ref, cell.pid, cell.reason))\n"
         "        cell.monitored_by = None\n"
-        "        for reply_after_exit in cell.replies_after_exit():\n            self.signal(cell.as_sender, reply_after_exit)\n"
-        "        if cell.links or cell.monitored_by or cell.monitors:\n",
+        "        for reply in replies:\n",
         first="servers/test_gen_server_life.py::test_who_hears_of_the_end_of_a_server_has_had_its_answer_before[simulation-here]",
     ),
     Mutant(
@@ -149,14 +147,14 @@ SIGNALS = (
     Mutant(
         "a link to the dead is silent",
         "processes/kernel.py",
-        "            self.signal(self.emit_exit, target, cell.pid, NOPROC, True)\n",
+        "            self.held_exits.tell(target, self.signal, self.emit_exit, target, cell.pid, NOPROC, True)\n",
         "            pass\n",
         first=ONE_AT_ONCE,
     ),
     Mutant(
         "a link to the dead of another node is silent",
         "distribution/incoming.py",
-        "            peer.post(to, source, [signals.EXIT, to, source, peer.creation, 1, self._codec.encode(NOPROC)])\n",
+        "            self._tell_missing(peer, to, creation, source, signal)\n",
         "",
         first=PAIR,
     ),

@@ -176,7 +176,7 @@ class TaskCell(BodyCell):
         reply, self._reply = self._reply, None
         if reply is not None:
             why = CalleeExited(f"task {self.describe()} exited: {safe_repr(self.reason)}", self.reason)
-            self.as_sender(reply.fail, why)
+            self.tell_exit(reply.fail, why)
         super().finish()
 
 
