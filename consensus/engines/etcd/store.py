@@ -305,6 +305,9 @@ class EtcdStore:
         """The present problem that only a restart can cure, or ""."""
         return self._connection.why_restart
 
+    def seen_revision(self) -> int:
+        return self._mirror.revision
+
     def status(self) -> StoreStatus:
         """See the port. `voters` are the members of etcd that this node knows."""
         revision = self._mirror.revision
