@@ -18,9 +18,9 @@ from quorate.core.distribution.peer_state import PeerState
 from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
+from quorate.core.scheduling.call_context import current_process
 from quorate.durable.objects.runtime import DurableRuntime
 from quorate.durable.reminders import state_reminders
-from quorate.durable.transactions import blocks
 from quorate.durable.transactions.journal import Journal
 from quorate.durable.transactions.transaction_machine import Transaction
 from quorate.registry import Claim
@@ -228,10 +228,18 @@ def idle_entity_erased() -> Planted:
 @contextmanager
 def job_recorded_before_its_state() -> Iterator[None]:
     """A run of a job is recorded without waiting for its changes to be saved."""
+    write = Journal.write
 
-    async def not_waiting(*_: object) -> None: ...
+    def write_later(self: Journal, one: Transaction) -> None:
+        """A block that is written immediately hardly ever arrives after the record."""
+        work = self.host.work
+        if one.blocks and work is not None and current_process() in work.runners:
+            self.settle(one)
+            self.save_later()
+        else:
+            write(self, one)
 
-    with patch.object(DurableRuntime, "save", Runtime.save), patch.object(blocks, "_durable", not_waiting):
+    with patch.object(DurableRuntime, "save", Runtime.save), patch.object(Journal, "write", write_later):
         yield
 
 
