@@ -220,3 +220,18 @@ async def test_a_wrong_limit_is_refused(sim: Simulation) -> None:
     for wrong in 0, -1, True, "5", (20, 40), float("nan"):
         with pytest.raises(ConfigError, match="seconds above 0"):
             await claim_on(sim, "n1", on_lost="regain", regain_for_s=wrong)
+
+
+@gateways
+async def test_a_beaten_replacer_of_an_available_name_learns_of_the_later_one(sim: Simulation) -> None:
+    await claim_on(sim, "n2", replace=True, scope="available")
+    await sim.run_for(1)
+    sim.hold("n3", "n2")
+    older = claim_on(sim, "n3", replace=True, scope="available")
+    await sim.run_for(0.6)
+    newer = claim_on(sim, "n3", replace=True, scope="available")
+    await sim.run_for(0.7)
+    sim.release("n3", "n2")
+    with pytest.raises(NameTaken) as refused:
+        await older
+    assert refused.value.owner == (await newer).pid
