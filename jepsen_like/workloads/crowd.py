@@ -39,6 +39,7 @@ class CrowdWorkload(RegistryWorkload):
     simulated_only = True
 
     async def begin(self, context: RunContext) -> None:
+        await super().begin(context)
         sim = context.sim
         await asyncio.gather(*(context.on(name, self._fill) for name in sim.names))
         node = sim.node(sim.names[0])

@@ -11,8 +11,10 @@ from . import convoy_plants as convoy
 from . import custody_plants as custody
 from . import grace_plants as grace
 from . import merge_plants as merges
+from . import name_plants as names
 from . import outbox_plants as outbox
 from . import pool_plants as pools
+from . import presence_plants as presence
 from . import process_plants as process
 from . import reminder_plants as reminders
 from . import store_plants as store
@@ -493,6 +495,24 @@ _ALL = (
         "lost-claim-returns",
         "a claim that does not pause is valid again when its node's session resumes",
         grace.lost_claim_returns,
+        "registry",
+    ),
+    _by_default(
+        "older-replacement-wins",
+        "a replacement that is delayed takes the name from one that began later",
+        names.older_replacement_wins,
+        "registry",
+    ),
+    _by_default(
+        "regain-beats-later-claim",
+        "a process that regains a name takes it from a later claim",
+        names.regain_beats_later_claim,
+        "registry",
+    ),
+    _by_default(
+        "membership-outlives-its-claim",
+        "a membership that is tied to a claim lasts as long as the process",
+        presence.membership_outlives_its_claim,
         "registry",
     ),
 )

@@ -40,6 +40,7 @@ from quorate.core.processes.calls import PendingCall
 from quorate.durable.objects.runtime import DurableRuntime
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
+from quorate.node import Node
 from quorate.registry import Claim, Name
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.records.keys import OWNERS
@@ -68,6 +69,7 @@ from . import (
     custody_plants,
     grace_plants,
     merge_plants,
+    name_plants,
     outbox_plants,
     pool_plants,
     reminder_plants,
@@ -495,6 +497,20 @@ def a_member_that_exits_during_a_partition_is_gone() -> bool:
     return after_a_partition(before)
 
 
+def a_membership_ends_with_its_claim() -> bool:
+    async def join_and_unregister(node: Node) -> bool:
+        claim = await node.registry.register("name", await node.start(Box))
+        node.groups.join("g", claim)
+        await node.registry.unregister(claim)
+        return not node.groups.members("g")
+
+    async def main() -> bool:
+        async with Simulation(nodes=1) as sim:
+            return await sim.start("n1", join_and_unregister(sim.node("n1")))
+
+    return simulate(main)
+
+
 def the_loser_of_a_conflict_is_merged() -> bool:
     async def before(sim: Simulation) -> Callable[[], Awaitable[bool]]:
         sim.isolate("n2")
@@ -659,6 +675,9 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "keepalive-resumes": grace_plants.only_the_log_resumes_a_session,
     "gate-opens-before-the-confirmation": grace_plants.an_object_waits_for_the_confirmation,
     "lost-claim-returns": grace_plants.a_claim_stays_lost,
+    "older-replacement-wins": name_plants.the_newer_replacement_keeps_the_name,
+    "regain-beats-later-claim": name_plants.the_later_claim_outlasts_a_regain,
+    "membership-outlives-its-claim": a_membership_ends_with_its_claim,
 }
 
 

@@ -192,7 +192,7 @@ async def _exhaust_memory_soon(self: RegistryWorkload, context: RunContext) -> N
 def test_a_run_that_has_no_memory_left_is_unknown(
     monkeypatch: pytest.MonkeyPatch, broken: Callable[..., Any]
 ) -> None:
-    monkeypatch.setattr(RegistryWorkload, "begin", broken)
+    monkeypatch.setattr(RegistryWorkload, "settle", broken)
     record = run(replace(SPEC, faults="none"))
     assert record.outcome == "unknown"
     assert "out of memory" in verdict_of(record, "run").summary
