@@ -307,7 +307,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
                     raise begun.failure
                 else:
                     result = begun.result
-                if isawaitable(result):
+                if result is not None and isawaitable(result):
                     await result
             except BaseException as error:
                 if self._passes(error):

@@ -211,7 +211,9 @@ class StatemCell(ServerCell):
             if not self._raised_for_caller(item, error, begun=not is_signature_error(error, 1)):
                 raise
             result = _NO_ANSWER
-        if type(result) is CoroutineType or (kind is not Request and isawaitable(result)):
+        if type(result) is CoroutineType or (
+            kind is not Request and result is not None and isawaitable(result)
+        ):
             return result
         return self._decided(item, deciding, result)
 
@@ -259,7 +261,7 @@ class StatemCell(ServerCell):
     def _enter(self, item: Any, deciding: Deciding, previous: object) -> Any:
         deciding.entering = True
         result = self._statem.handle_enter(previous)
-        if isawaitable(result):
+        if result is not None and isawaitable(result):
             return result if type(result) is CoroutineType else awaiting(result)
         self._commit(item, deciding)
         return _NO_ANSWER

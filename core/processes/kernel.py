@@ -325,7 +325,7 @@ class Kernel:
         """
         cell: Cell | None
         if type(to) is Pid:  # fast paths for the most common cases
-            if (cell := self.cells.get(to.serial)) is not None and cell.pid is to:
+            if (cell := self.cells.get(to.serial)) is not None and (cell.pid is to or cell.pid == to):
                 cell.accept(message)
                 return
             if to.node != self.name:

@@ -96,7 +96,7 @@ class Ref(Generic[S_co]):
         cell = kernel.cells.get(pid.serial)
         scheduler = kernel.scheduler
         if (
-            cell is not None and cell.pid is pid and scheduler.inline_budget > 0
+            cell is not None and (cell.pid is pid or cell.pid == pid) and scheduler.inline_budget > 0
         ):  # a faster path than `Kernel.call`
             scheduler.inline_budget -= 1
             answer = cell.call_inline(name, args, kwargs)

@@ -211,7 +211,9 @@ def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: i
 @_entry
 def _saving_callback(server: Server, callback: Callable[[], Any]) -> object:
     result = callback()
-    return result if type(result) is CoroutineType else awaiting(result) if isawaitable(result) else None
+    if result is None or type(result) is CoroutineType:
+        return result
+    return awaiting(result) if isawaitable(result) else None
 
 
 @_entry
