@@ -29,9 +29,10 @@ The producer sets `life` and `digests` with its items. The consumer names the la
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import Context
 from functools import partial
+from itertools import islice
 from sys import getsizeof
 from typing import Any, ClassVar
 
@@ -395,6 +396,40 @@ class Inlet(_End):
             except DecodeError as error:
                 text = f"item {self.position} of the stream of {self.what} cannot be decoded here: {error}"
                 raise ResultLost(text) from None
+        self._taken()
+        return item
+
+    def peek(self, limit: int) -> Iterator[Any]:
+        """The next items that have arrived, as `take` would return them. It ends before a gap or an error."""
+        for item, is_encoded in islice(self._arrived(), limit):
+            try:
+                value = self.kernel.codec.decode(item) if is_encoded else item
+            except DecodeError:
+                return
+            yield value
+
+    def _arrived(self) -> Iterator[tuple[Any, bool]]:
+        yield from ((item, self._encoded) for item in self.items)
+        position, end = self.position + len(self.items), self._ended
+        for batch in self._batches:
+            if end is not None or batch[0] != position:
+                return
+            yield from ((item, self._encodes) for item in batch[2])
+            position, end = position + len(batch[2]), batch[3]
+
+    def skip(self, count: int) -> None:
+        """Remove items that were read through `peek`."""
+        for _ in range(count):
+            while not self.items:
+                self._unpack(self._batches.popleft())
+            self.items.popleft()
+            self._taken()
+
+    def owes_credit(self) -> bool:
+        """Whether it is time to tell the outlet that items are still taken. Any thread may ask."""
+        return self.state == ALIVE and self.kernel.clock.monotonic() >= self._credit_at_s
+
+    def _taken(self) -> None:
         self.position += 1
         if not self.items:
             self._taken_bytes = self._batch_bytes
@@ -405,7 +440,6 @@ class Inlet(_End):
         ):
             self._credited()
             self._send([self.position + WINDOW_ITEMS, self._taken_bytes + WINDOW_BYTES], WhenFull.OWED)
-        return item
 
     async def fill(self, timeout_s: float | None) -> bool:
         """Wait until there are `items`. Returns False if the stream is complete. Raises what has broken it, or `CallTimeout`."""

@@ -6,6 +6,7 @@ import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import Any, ParamSpec, TypeVar, overload
 
 from quorate.core import (
@@ -34,6 +35,7 @@ from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.tasks.task import TaskResult, start_task
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.offshoots import Offshoots, current_homes
+from quorate.core.servers.read_ahead import ReadAhead
 from quorate.core.servers.repeats import IDEMPOTENT
 from quorate.core.servers.streams import ReplyStream
 
@@ -135,9 +137,14 @@ class PoolRef:
         It starts when the first item is asked for, and ends when the stream is closed or no longer referred to, or if the task
         that has taken the last item is cancelled before the next is asked for. If an `@idempotent` generator runs again, as many items are dropped as were read.
         """
+        return self._checked_stream(fn, args, kwargs, None)
+
+    def _checked_stream(
+        self, fn: Callable[..., Any], args: Any, kwargs: Any, ahead: ReadAhead | None
+    ) -> AsyncGenerator[Any, None]:
         if not _yields(fn):
             raise TypeError(f"{fn!r:.200} is not a generator function; use run()")
-        return self._stream(fn, self._exported(fn), args, kwargs)
+        return self._stream(fn, self._exported(fn), args, kwargs, ahead)
 
     async def status(self) -> PoolStatus:
         """Ask the manager for the pool's runners and waiting callers."""
@@ -208,7 +215,9 @@ class PoolRef:
                     cut.forget()
             slot = None
 
-    async def _stream(self, fn: object, name: str, args: Any, kwargs: Any) -> AsyncGenerator[Any, None]:
+    async def _stream(
+        self, fn: object, name: str, args: Any, kwargs: Any, ahead: ReadAhead | None
+    ) -> AsyncGenerator[Any, None]:
         turn, position = Turn(), 0
         while True:
             (slot, source), began = await self._open(fn, name, turn), position
@@ -225,7 +234,11 @@ class PoolRef:
                             break
                         position, turn.repeats = position + 1, 0
                         reading.by(asyncio.current_task())
+                        if ahead is not None:
+                            ahead.show(items, _values)
                         yield reply[1]
+                        if ahead is not None:
+                            position += ahead.settle(items)
                         reading.by(None)  # a cancellation arrives by itself during the wait
                     else:
                         self._slots.release(slot.ticket)
@@ -407,6 +420,11 @@ class _Reading:
 def _lose(task: Task[Any], outcome: TaskResult, name: str) -> None:
     task.cancel()
     outcome.fail(RunnerLost(f"{name} was cut short ({_WAITED}), so the outcome is unknown"))
+
+
+def _values(replies: Iterator[Reply]) -> Iterator[Any]:
+    """The items of a stream, up to its first failure."""
+    return (reply[1] for reply in takewhile(lambda reply: reply[0] == DONE, replies))
 
 
 def _yields(fn: object) -> bool:

@@ -1,7 +1,7 @@
 """`Entities`: all entities of one class, as `node.entities(Class)` returns them."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -149,14 +149,23 @@ class Entities(Generic[S]):
 
     async def keys(self, prefix: str = "") -> AsyncGenerator[Any, None]:
         """Iterate over the keys, which are fetched in pages. With a `prefix`, only over the `str` keys that begin with it."""
-        encoded, coverage, found = encode_prefix(prefix), await self._coverage(), 0
-        async with aclosing(coverage.pages(await coverage.partitions(), encoded)) as pages:
-            async for _, page in pages:
-                for key in page.keys:
-                    yield decode_name(key)
+        found = 0
+        async with aclosing(self._key_pages(prefix)) as pages:
+            async for page in pages:
+                for key in page:
+                    yield key
                     found += 1
                     if found % AT_ONCE == 0:
                         await asyncio.sleep(0)
+
+    async def _key_pages(self, prefix: str) -> AsyncGenerator[Iterator[Any], None]:
+        """The keys, page by page. Their reader decodes them, in any thread."""
+        encoded, coverage, found = encode_prefix(prefix), await self._coverage(), 0
+        async with aclosing(coverage.pages(await coverage.partitions(), encoded)) as pages:
+            async for _, page in pages:
+                if page.keys:
+                    yield map(decode_name, page.keys)
+                    found += len(page.keys)
         coverage.require_complete(found)
 
     async def count(self, prefix: str = "") -> int:
@@ -276,6 +285,18 @@ class Entities(Generic[S]):
         At most `concurrency` calls are in progress, each for at most `timeout_s` seconds. Calls begin only while the caller iterates.
         A key whose entity no longer exists when the call's turn comes is skipped.
         """
+        async with aclosing(self._result_batches(method, args, kwargs, limit=1)) as batches:
+            async for (result,) in batches:
+                yield result
+
+    async def _result_batches(
+        self,
+        method: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        limit: int = AT_ONCE,
+    ) -> AsyncGenerator[list[EntityResult[Any]], None]:
+        """The outcomes of `each`, with up to `limit` that have arrived in one list. No call begins while a list is read."""
         method_name(method)  # raises `TypeError`
         if (gate := OUTPUT_GATE.get()) is not None:
             gate.calling(self, method, (), {})
@@ -292,22 +313,26 @@ class Entities(Generic[S]):
                 is_gone = isinstance(error, NotCallable) and error.reason == "no entity"
                 return None if is_gone else EntityResult(decode_name(key), error)
 
-        async def next_result() -> EntityResult[Any] | None:
-            del calls[task := await ended.get()]
-            return task.result()
+        async def next_results() -> list[EntityResult[Any]]:
+            tasks = [await ended.get()]
+            while len(tasks) < limit and not ended.empty():
+                tasks.append(ended.get_nowait())
+            for task in tasks:
+                del calls[task]
+            return [result for task in tasks if (result := task.result())]
 
         try:
             async with aclosing(coverage.pages(await coverage.partitions(), b"")) as pages:
                 async for _, page in pages:
                     for key in page.keys:
-                        if len(calls) >= self._concurrency and (result := await next_result()):
-                            yield result
+                        if len(calls) >= self._concurrency and (results := await next_results()):
+                            yield results
                         calls[task := loop.create_task(call(key))] = None
                         task.add_done_callback(ended.put_nowait)
                         found += 1
             while calls:
-                if result := await next_result():
-                    yield result
+                if results := await next_results():
+                    yield results
         finally:
             for task in calls:
                 task.cancel()
