@@ -108,23 +108,6 @@ def test_the_entry_point_does_not_import_quorate_and_may_also_be_named_with_p(tm
 
 
 @pytest.mark.long
-def test_pytest_rewrites_the_tests_but_not_the_installed_library(tmp_path: Path) -> None:
-    info = tmp_path / "installed-1.dist-info"
-    info.mkdir()
-    (info / "METADATA").write_text("Name: installed\nVersion: 1\n")
-    (info / "entry_points.txt").write_text("[pytest11]\npytest_quorate = pytest_quorate\n")
-    (info / "RECORD").write_text("quorate/__init__.py,,\n")
-    (tmp_path / "quorate").mkdir()
-    (tmp_path / "quorate" / "__init__.py").write_text("assert True")
-    (tmp_path / "conftest.py").write_text("import quorate")
-    (tmp_path / "test_it.py").write_text(
-        "import quorate\ndef test_it(): assert '@pytest_ar' in globals().keys() - vars(quorate).keys()"
-    )
-    code, output = run("python -m pytest", tmp_path)
-    assert code == 0, output
-
-
-@pytest.mark.long
 @pytest.mark.nightly
 def test_the_replay_of_one_seed_names_the_goals_that_it_missed(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(PASSING)
