@@ -64,7 +64,7 @@ class HeldExits:
             self._kernel.in_slices(self._steps(self._refusals.pop(serial, []) + self._held.pop(serial)))
 
     def review_all(self) -> None:
-        self._kernel.in_slices(self.review(serial) for serial in list(self._held))
+        self._kernel.in_slices(map(self.review, list(self._held)))
 
     def close(self) -> None:
         """The node stops, and its names end with it."""

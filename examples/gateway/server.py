@@ -2,9 +2,10 @@
 
 import logging
 import os
+from contextlib import suppress
 
 from devices import ONLINE, SCOPE, ask, presence, serve
-from fastapi import FastAPI, Request, WebSocket
+from fastapi import FastAPI, Request, WebSocket, WebSocketDisconnect
 from fastapi.responses import PlainTextResponse, StreamingResponse
 
 import quorate
@@ -19,6 +20,8 @@ async def connect(socket: WebSocket, device_id: str) -> None:
         await serve(socket.state.node, device_id, socket)
     except quorate.QuorateError as error:  # such as NoQuorum; the device dials again
         logging.getLogger("gateway").warning("closing the socket of %s: %r", device_id, error)
+    with suppress(RuntimeError, WebSocketDisconnect):  # the device has closed it first
+        await socket.close(1012)  # asks it to dial again
 
 
 @app.post("/devices/{device_id}/{command}")
@@ -34,7 +37,9 @@ async def send(request: Request, device_id: str, command: str) -> PlainTextRespo
 
 @app.get("/online")
 async def online(request: Request) -> dict[str, object]:
-    members = request.state.node.groups.members(ONLINE)
+    groups = request.state.node.groups
+    await groups.sync(timeout_s=1)  # a node begins to copy the groups at their first use
+    members = groups.members(ONLINE)
     return {"devices": [member.metadata for member in members], "complete": members.complete}
 
 

@@ -1,7 +1,6 @@
 """`quorate shed`: chooses the nodes, connects to them, and prints the result. `shedding.py` does the work."""
 
 import asyncio
-import socket
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Annotated, Any
@@ -66,6 +65,8 @@ def shed(
     shedding = Shedding(real_runtime().clock, gateways, prefix, per_s, among)
     run_command(_run(shedding, gateways, access))
     _print(gateways, shedding.goal, json)
+    if all(one.had == 0 for one in gateways):
+        output.say(f"quorate: no name there begins with {prefix!r}. A prefix has no wildcards", err=True)
     failures = [(one.node, one.problem) for one in gateways if one.problem]
     for name, problem in failures:
         output.say(f"quorate: {name}: {one_line(problem)}", err=True)
@@ -91,7 +92,9 @@ def _nodes_in(pid: int, members: Members) -> list[str]:
         family = {pid, *(child.pid for child in psutil.Process(pid).children(recursive=True))}
     except psutil.Error, OverflowError:
         raise CommandFailed(f"there is no process {pid} on this machine") from None
-    host = socket.gethostname()
+    locate = real_runtime().locate
+    assert locate is not None
+    host, _ = locate()
     found = {
         node: one["process_id"]
         for node, one in members.items()

@@ -216,7 +216,8 @@ class Operations:
         return {"names": [inspection.listed(one) for one in page], "after": after}
 
     async def _count_names(self, prefix: Any) -> object:
-        return await self._parts.registry.count(prefix)
+        registry = self._parts.registry
+        return await registry.count(prefix) + await registry.count(prefix, scope="available")
 
     async def _shed(self, args: Any) -> object:
         from .shed import ShedStep

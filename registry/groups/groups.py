@@ -43,7 +43,7 @@ from quorate.registry.records.keys import (
 from .fanout import LOAD, Fanout, Receiver, WhenBehind
 from .group_machine import Row
 from .listing import is_listed, listed
-from .members import Group, GroupMember, GroupMembers, MemberReader
+from .members import Group, GroupMember, GroupMembers, MemberReader, declaring
 from .picking import pick_any, pick_by
 from .replicator import PATIENCE_S, Replicator
 from .ties import Ties
@@ -400,6 +400,8 @@ class Groups:
     # Internal
 
     def _key(self, group: AnyGroup) -> bytes:
+        if type(group) is Group:
+            self._kernel.exports.infer(declaring(group.metadata))
         return self._key_of(group if type(group) is str else _term(group))
 
     def _key_of(self, term: object) -> bytes:

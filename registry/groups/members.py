@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, ClassVar, Generic, TypeVar, cast
 
 from quorate.core import DecodeError, GenServer, Kernel, Pid, Ref, record
@@ -20,7 +21,7 @@ M_co = TypeVar("M_co", covariant=True, default=object)
 class Group(Generic[S_co, M_co]):
     """A group whose members have one class: `ONLINE = Group(Connection, "online", metadata=str)`.
 
-    `metadata` is the type of their metadata, which `join` checks. Only `key` identifies the group. A `Topic` with the same key
+    `metadata` is the type of their metadata, which `join` checks, and which needs no export. Only `key` identifies the group. A `Topic` with the same key
     gives its messages a type.
     """
 
@@ -38,6 +39,15 @@ class Group(Generic[S_co, M_co]):
             raise TypeError(
                 f"the group {self.key!r} has metadata of {self.metadata}, not of {type(metadata)}; nothing was changed"
             )
+
+
+@lru_cache(maxsize=256)
+def declaring(kind: Any) -> Callable[[Any], None]:
+    """A function that declares this type, for `Exports.infer`."""
+
+    def declare(metadata: kind) -> None: ...
+
+    return declare
 
 
 class _Seen:

@@ -28,11 +28,11 @@ AT_ONCE = 20_000  # rests that one call forgets: a few milliseconds
 
 
 class _Session(NamedTuple):
-    """That of a node which runs shards, and when it was first seen."""
+    """That of a node which runs shards, and from when on it is steady."""
 
     number: int
     machine: str
-    since: float
+    steady_at: float
     drains: bool
 
 
@@ -72,17 +72,21 @@ class Calm:
     ) -> None:
         """Call this at each change, because a drain may be short."""
         before, self._sessions = self._sessions, {}
+        joined: list[tuple[str, Member]] = []
         for node, one in members.items():
             if node in before and before[node].number == one.session:
                 self._sessions[node] = before.pop(node)._replace(drains=one.draining)
             elif one.weight > 0 and one.exports:
-                self._sessions[node] = _Session(one.session, one.hostname or node, now, one.draining)
+                joined.append((node, one))
         for node, ended in before.items():
             losses = self._losses.get(ended.machine, [])
             is_loss = not ended.drains and (had_shards(node) or any(one.node == node for one in losses))
             if is_loss and not (losses and now - losses[-1].at < TOGETHER_S):
                 self._losses[ended.machine] = [*losses, _Loss(now, node)][-LOSSES:]
-        self._steady_at = {node: one.since + self._wait_s(one) for node, one in self._sessions.items()}
+        for node, one in joined:  # a later loss of their machine does not count for them
+            machine = one.hostname or node
+            self._sessions[node] = _Session(one.session, machine, now + self._wait_s(machine), one.draining)
+        self._steady_at = {node: one.steady_at for node, one in self._sessions.items()}
         self._forget_steady(now)
 
     def closed_to(self, source: str, now: float) -> dict[str, float]:
@@ -102,8 +106,8 @@ class Calm:
             if not losses:
                 del self._losses[machine]
 
-    def _wait_s(self, session: _Session) -> float:
-        losses = self._losses.get(session.machine)
+    def _wait_s(self, machine: str) -> float:
+        losses = self._losses.get(machine)
         return STEADY_S * (1 << (len(losses) - 1)) if losses else self._settle_s
 
     def _forget_steady(self, now: float) -> None:

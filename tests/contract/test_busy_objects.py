@@ -10,6 +10,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records import keys
+from quorate.registry.singletons.shards.stragglers import Stragglers
 
 from . import stage as stages
 from .stage import CLIENT, FIRST, KINDS, SECOND, THIRD, WORKERS, Stage, subject_of
@@ -471,6 +472,37 @@ def test_a_call_that_outlasts_the_deadline_stalls_no_neighbour(kind, how, monkey
             await asyncio.gather(user, slow)
             assert sim.node(THIRD).singletons.running()
             assert await stage.call(idle, "read") == ["first", *range(45)]
+
+    simulate(main)
+
+
+@long
+def test_a_slow_call_or_a_cast_to_a_neighbour_holds_up_no_other_sender(monkeypatch):
+    monkeypatch.setattr(keys, "PARTITIONS", 1)
+    passing, sifts = Stragglers.passing, []
+    monkeypatch.setattr(Stragglers, "passing", lambda *args: sifts.append(None) or passing(*args))
+
+    async def main():
+        async with crowd("entity", 2) as stage:
+            sim, (idle, busy) = stage.sim, stage.subjects
+
+            async def cast():
+                ref = await stage.ref(idle)
+                for job in range(500):
+                    ref.cast(Worker.note, job)
+                    await asyncio.sleep(0.002)
+
+            slow = [stage.call(busy, "rest", 20)]
+            await stage.start(THIRD)
+            sim.node(FIRST).singletons.draining = True
+            await sim.run_for(4)
+            sifts.clear()
+            await sim.start(CLIENT, cast())
+            assert len(sifts) < 100
+            slow.append(stage.call(idle, "rest", 0))
+            await sim.run_for(0.1)
+            await stage.call(idle, "read", via=THIRD, within=2)
+            await asyncio.gather(*slow, return_exceptions=True)
 
     simulate(main)
 

@@ -151,7 +151,8 @@ def test_the_command_chooses_nodes_and_tells_what_went_wrong(
                 await node.registry.register(f"device/{node.name}", await node.start(Socket))
             await a.registry.register("device/x", await a.start(Socket), scope="available")
             await a.registry.register("other", await a.start(Socket))
-            assert await prints("names", "device/", "--count") == "2"
+            assert await prints("names", "device/", "--count") == "3"
+            assert "no name there begins" in await prints("shed", "device/*", a.name)
             assert "say whose claims end" in await prints("shed", "device/", "--node", a.name, code=USAGE)
             assert "prefix is empty" in await prints("shed", "", a.name, code=USAGE)
             assert "only 2" in await prints("shed", "device/", "--among=3", code=USAGE)

@@ -32,6 +32,7 @@ REAL_RUNTIME = {
     "core/discovery/file.py",
     "core/discovery/kubernetes.py",
     "core/discovery/multicast.py",
+    "quorate/cli/stdout.py",  # it redirects the command's own output
     "quorate/shared_metrics.py",  # its files are for the other processes of a web server
     # The real sides of the port `Backend`.
     "quorate/pools/command.py",

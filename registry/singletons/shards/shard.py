@@ -238,7 +238,8 @@ class Shard:
         self._numbers = 0
         self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
         self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
-        self._served: dict[bytes, None] | None = None  # keys that answer calls beside stragglers
+        # The keys that have answered calls beside stragglers, and whether they still may.
+        self._served: dict[bytes, bool] | None = None
         self._to_serve: dict[bytes, None] | None = None  # keys for which messages have arrived meanwhile
         self._intake: Intake | None = None  # from the beginning of a drain
         self._stragglers: Stragglers | None = None  # while it quiesces
@@ -631,7 +632,11 @@ class Shard:
         if request.chain or key in self._let_in:
             self.steer()
         if self._stragglers is not None and not self.is_open and key not in self._let_in:
-            self._serve_soon(key)
+            is_served = bool(self._served and self._served.get(key))
+            if is_served:
+                self._hold_served(key)
+            if is_served or self._stragglers.may_pass(message):
+                self._serve_soon(key)
 
     def _enter(self, message: Message) -> None:
         one = self.active.get(key := message.key)
@@ -714,7 +719,7 @@ class Shard:
             one.release()
         elif passing := self._passing(one.key):
             self._served = self._served or {}
-            self._served[one.key] = None
+            self._served[one.key] = True
             one.release(lambda message: message in passing or _precedes_any(calls or [], message))
         elif calls:
             one.release(partial(_precedes_any, calls))
@@ -750,6 +755,8 @@ class Shard:
     def _hold_served(self, key: bytes) -> None:
         if (one := self.active.get(key)) is not None and one.stage is Stage.RUNNING:
             one.hold()
+            if self._served:
+                self._served[key] = False
 
     def _passing(self, key: bytes) -> set[Message]:
         """The messages of a key that may begin while the shard waits for its stragglers."""
@@ -759,8 +766,6 @@ class Shard:
 
     def _serve_soon(self, key: bytes) -> None:
         """A message has arrived. Those that arrive together are sifted together."""
-        if self._served and key in self._served:
-            self._hold_served(key)
         if self._to_serve is not None:
             self._to_serve[key] = None
             return

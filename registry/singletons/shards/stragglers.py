@@ -5,7 +5,6 @@ So the shard comes to rest.
 """
 
 from collections.abc import Iterable
-from itertools import takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -68,13 +67,24 @@ class Stragglers:
         return max((at for at in starts if self._first_look < at <= self._counts_until), default=-inf)
 
     def passing(self, key: bytes, waiting: Iterable[Message]) -> set[Message]:
-        """Of the messages that wait for a key, return the calls that are not slow or behind a slow message, and what precedes them."""
+        """Of the messages that wait for a key, return the calls that are not slow or behind a slow message of their sender, and what precedes them."""
         if key in self._round and self._round[key].goes_on():
             return set()
-        quick = list(takewhile(lambda one: one.request.method not in self._barred, waiting))
-        while quick and not (quick[-1].origin.waits or quick[-1].request.chain):
+        quick: list[Message] = []
+        barriers: dict[tuple[object, int | None], Message] = {}  # the first one of each sender
+        for one in waiting:
+            if one.request.method in self._barred or any(first.precedes(one) for first in barriers.values()):
+                barriers.setdefault((one.origin.router, one.origin.sender), one)
+            else:
+                quick.append(one)
+        while quick and not self.may_pass(quick[-1]):
             quick.pop()
         return set(quick) if quick and any(one.goes_on() for one in self._round.values()) else set()
+
+    def may_pass(self, message: Message) -> bool:
+        """Whether it is a call that is not slow. Only such a message lets others pass."""
+        is_call = message.origin.waits or bool(message.request.chain)
+        return is_call and message.request.method not in self._barred
 
     def _left(self) -> dict[bytes, Seen]:
         return {key: one for key, one in self._round.items() if one.goes_on()}

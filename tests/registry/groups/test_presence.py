@@ -1,7 +1,7 @@
 """Memberships that are tied to claims, lists by name, and whether a list is complete."""
 
 import pickle
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import pytest
@@ -370,3 +370,16 @@ def test_a_copy_that_is_filled_again_ends_with_one_row_for_each_name() -> None:
     copy.apply(own.page(Cursor()))
     copy.sweep(10)
     assert copy.tied == own.tied and copy.member_count == own.member_count == 1
+
+
+@dataclass
+class Firmware:
+    version: int
+
+
+@simulated()
+async def test_the_type_of_the_metadata_needs_no_export(sim: Simulation) -> None:
+    group, claim = Group(Box, "typed", metadata=Firmware), await register(sim, "n1")
+    await on(sim, "n1", lambda node: node.groups.join(group, claim, metadata=Firmware(2)))
+    await sim.start("n2", sim.node("n2").groups.sync())
+    assert [one.metadata for one in sim.node("n2").groups.members(group)] == [Firmware(2)]

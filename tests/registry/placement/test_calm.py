@@ -176,3 +176,12 @@ def test_loops_move_only_in_a_drain():
             assert sim.node("n2").singletons.running() == 6
 
     simulate(main)
+
+
+def test_a_worker_that_keeps_crashing_leaves_the_others_of_its_machine_steady():
+    calm, steady = calm_with(), {"a": member("a"), "c": member("c", hostname="web")}
+    for crash in range(4):
+        now = 100 + 30 * crash
+        calm.members_changed(steady | {"b": member("b", session=crash, hostname="web")}, now, bool)
+        assert not crash or list(calm.closed_to("c", now)) == ["b"]
+        calm.members_changed(steady, now + 29, bool)
