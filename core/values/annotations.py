@@ -54,6 +54,11 @@ class TypeSearch:
                 self._fields(code)
         return self._run()
 
+    def add_hint(self, hint: object) -> list[type]:
+        """Like `add`, for one annotation."""
+        self._add([hint])
+        return self._run()
+
     def add_errors(self, method: object) -> list[type]:
         """Like `add`, for the `@raises` of a method alone."""
         self._add(getattr(method, "_quorate_raises", ()))

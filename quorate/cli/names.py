@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from quorate.core import ConfigError, RemoteError
+from quorate.core.values.address import has_no_port
 from quorate.operations.ages import age_text
 
 from . import connect, output
@@ -101,6 +102,9 @@ def release(
 
 
 def count_names(prefix: str, at: At, access: Access) -> object:
+    if connect.chosen_node(at, access) is None:  # the store has no available names, so ask a member
+        cluster = connect.expect(dict, connect.ask(at, "page.cluster", [], access=access), "names")
+        at = min((node for node in cluster["members"] if not has_no_port(node)), default=None)
     try:
         return connect.ask(at, "count_names", prefix, access=access)
     except RemoteError as error:

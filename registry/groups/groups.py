@@ -43,7 +43,7 @@ from quorate.registry.records.keys import (
 from .fanout import LOAD, Fanout, Receiver, WhenBehind
 from .group_machine import Row
 from .listing import is_listed, listed
-from .members import Group, GroupMember, GroupMembers, MemberReader, declaring
+from .members import Group, GroupMember, GroupMembers, MemberReader
 from .picking import pick_any, pick_by
 from .replicator import PATIENCE_S, Replicator
 from .ties import Ties
@@ -128,11 +128,13 @@ class Groups:
             raise ConfigError(f"backlog must be 1 or more, not {backlog}")
         if when_behind not in ("drop", "exit"):
             raise ConfigError(f"when_behind must be one of {get_args(WhenBehind)}, not {when_behind!r:.100}")
+        is_typed = isinstance(group, Group)
         if isinstance(group, Group):
             group.check(metadata)
+            self._kernel.exports.infer_hint(group.metadata)
         term = group if type(group) is str else _term(group)
         key = self._key_of(term)
-        data = b"" if metadata is None else self._replicator.encode_metadata(metadata)
+        data = b"" if metadata is None else self._replicator.encode_metadata(metadata, is_declared=is_typed)
         claim = None
         if not isinstance(process, Ref) and isinstance(process, quorate.Claim):
             claim, process = process, process.pid
@@ -401,7 +403,7 @@ class Groups:
 
     def _key(self, group: AnyGroup) -> bytes:
         if type(group) is Group:
-            self._kernel.exports.infer(declaring(group.metadata))
+            self._kernel.exports.infer_hint(group.metadata)
         return self._key_of(group if type(group) is str else _term(group))
 
     def _key_of(self, term: object) -> bytes:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, ClassVar, Generic, TypeVar, cast
 
 from quorate.core import DecodeError, GenServer, Kernel, Pid, Ref, record
@@ -39,15 +38,6 @@ class Group(Generic[S_co, M_co]):
             raise TypeError(
                 f"the group {self.key!r} has metadata of {self.metadata}, not of {type(metadata)}; nothing was changed"
             )
-
-
-@lru_cache(maxsize=256)
-def declaring(kind: Any) -> Callable[[Any], None]:
-    """A function that declares this type, for `Exports.infer`."""
-
-    def declare(metadata: kind) -> None: ...
-
-    return declare
 
 
 class _Seen:

@@ -166,9 +166,10 @@ class Replicator:
 
     # The rows of this node
 
-    def encode_metadata(self, metadata: object) -> bytes:
-        """Raises `EncodeError`, `TooLarge`."""
-        data = b"" if metadata is None else self._kernel.codec.encode(metadata, "metadata", stored=True)
+    def encode_metadata(self, metadata: object, *, is_declared: bool = False) -> bytes:
+        """Its types need an export, unless each reader declares them by a `Group`. Raises `EncodeError`, `TooLarge`."""
+        codec = self._kernel.codec
+        data = b"" if metadata is None else codec.encode(metadata, "metadata", stored=not is_declared)
         if len(data) > METADATA_LIMIT_BYTES:
             raise TooLarge(
                 f"metadata of {len(data)} bytes is over the limit of {METADATA_LIMIT_BYTES}; nothing was changed",
