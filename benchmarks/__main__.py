@@ -68,7 +68,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "reminders": reminders.rows,
     "simulation": simulation.rows,
     "singletons": singletons.rows,
-    "connections": connections.rows,
+    "gateways": connections.rows,
     "saves": saves.rows,
     "placement": placement.rows,
     "outages": outages.rows,
@@ -82,7 +82,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
 LARGE = (
     "reminders",
     "singletons",
-    "connections",
+    "gateways",
     "saves",
     "placement",
     "outages",

@@ -262,7 +262,7 @@ class Home(Shard):
     name, fence, now_s, clock, keys = KEY, FENCE, 0.0, None, Keys(None)
     waiting = property(lambda self: {KEY: ()} if self.trouble == NOT_TAKEN else {})  # so no save is repeated
     is_open = over = _quiescing = _jobs_held = _may_stay = False
-    _change = _on_end = _storage = None
+    _change = _on_end = _storage = _stragglers = _served = None
     lease = site = kernel = loop = pacer = states = reports = saves = property(lambda self: self)
     unsaved, no_state = property(lambda self: {}), b"None"
     listener = kind = _class_name = None

@@ -14,8 +14,8 @@ NODE = """
     stop_applications store sys tasks unwatch version vitals watch whereis yielded
 """
 REGISTRY = """
-    claims compare_and_set lock lookup named names page peek peek_names register register_many register_or_get
-    unregister wait_for watch whereis whereis_or_start
+    claims compare_and_set count drain lock lookup named names page peek peek_names register register_many
+    register_or_get unregister wait_for watch whereis whereis_or_start
 """
 SINGLETONS = """
     accept_state_store cordoned count create drain draining ensure entities entity get hidden_states isolated

@@ -704,7 +704,7 @@ def test_a_name_that_was_taken_over_meanwhile_stays_when_the_others_of_a_dead_pr
             await asyncio.gather(*(names["a"].register(number, pid) for number in range(20)))
             names.cut_off("a")
             names.nodes["a"].exit(pid, "kill")
-            await names.nodes["a"].down(pid)
+            await turns()
             taking = asyncio.ensure_future(names["a"].register(7, heir))
             names.heal("a")
             claim = await taking
