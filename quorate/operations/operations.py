@@ -220,11 +220,13 @@ class Operations:
         return await registry.count(prefix) + await registry.count(prefix, scope="available")
 
     async def _shed(self, args: Any) -> object:
-        from .shed import ShedStep
+        from .shed import shed_step
 
         prefix, limit, is_first, with_total = args
-        step = ShedStep(self._node, self._parts.registry, prefix, int(limit))
-        return await step.take(is_first=is_first, with_total=with_total)
+        registry = self._parts.registry
+        return await shed_step(
+            self._node, registry, prefix, int(limit), is_first=is_first, with_total=with_total
+        )
 
     async def _is_singleton(self, name: object) -> bool:
         """Asks the store, because this node's copy may lack the name that would make a command ambiguous."""

@@ -36,22 +36,22 @@ class Drain:
         self._prefix = prefix
         self._pause_s = 1 / per_s
         self._due = clock.monotonic()
-        self._ended = 0
+        self.ended = 0
 
     async def run(self, among: int | None) -> int:
         """Return how many claims it has ended. A pass that has not helped is the last one, because the devices come back."""
         before, share = math.inf, 0
         while True:
-            claims = await self._claims()
+            claims = await self.claims()
             if among is not None:  # the count lacks the devices that are on their way
-                share = max(share, await self._share(claims, among))
+                share = max(share, math.ceil(await self.total(claims) / among))
             excess = len(claims) - share
             if not 0 < excess < before:
-                return self._ended
+                return self.ended
             before = excess
-            await self._evict(claims, excess)
+            await self.evict(claims, excess)
 
-    async def _claims(self) -> list[Claim]:
+    async def claims(self) -> list[Claim]:
         found: list[Claim] = []
         for names in self._scopes.values():
             async for some in slices(names.occupied(), SLICE):
@@ -60,19 +60,20 @@ class Drain:
                 ]
         return found
 
-    async def _share(self, claims: list[Claim], among: int) -> int:
+    async def total(self, claims: list[Claim]) -> int:
+        """The names in the whole cluster, in the scopes of these `claims`. Raises `NoQuorum`."""
         scopes = sorted({claims[0].scope, claims[-1].scope}) if claims else []
-        return math.ceil(sum([await self._scopes[scope].count(self._prefix) for scope in scopes]) / among)
+        return sum([await self._scopes[scope].count(self._prefix) for scope in scopes])
 
-    async def _evict(self, claims: list[Claim], excess: int) -> None:
-        goal = self._ended + excess
+    async def evict(self, claims: list[Claim], excess: int) -> None:
+        goal = self.ended + excess
         async for some in slices(claims, BURST):
             for claim in some:
                 await self._wait_for_turn()
                 if self._scopes[claim.scope].evict(claim):
-                    self._ended += 1
+                    self.ended += 1
                     self._due += self._pause_s
-                    if self._ended == goal:
+                    if self.ended == goal:
                         return
 
     async def _wait_for_turn(self) -> None:
