@@ -28,10 +28,11 @@ AT_ONCE = 20_000  # rests that one call forgets: a few milliseconds
 
 
 class _Session(NamedTuple):
-    """That of a node which runs shards, and from when on it is steady."""
+    """That of a node which runs shards, when it was first seen, and from when on it is steady."""
 
     number: int
     machine: str
+    since: float
     steady_at: float
     drains: bool
 
@@ -72,20 +73,22 @@ class Calm:
     ) -> None:
         """Call this at each change, because a drain may be short."""
         before, self._sessions = self._sessions, {}
-        joined: list[tuple[str, Member]] = []
         for node, one in members.items():
             if node in before and before[node].number == one.session:
                 self._sessions[node] = before.pop(node)._replace(drains=one.draining)
             elif one.weight > 0 and one.exports:
-                joined.append((node, one))
+                self._sessions[node] = _Session(one.session, one.hostname or node, now, now, one.draining)
         for node, ended in before.items():
             losses = self._losses.get(ended.machine, [])
             is_loss = not ended.drains and (had_shards(node) or any(one.node == node for one in losses))
             if is_loss and not (losses and now - losses[-1].at < TOGETHER_S):
                 self._losses[ended.machine] = [*losses, _Loss(now, node)][-LOSSES:]
-        for node, one in joined:  # a later loss of their machine does not count for them
-            machine = one.hostname or node
-            self._sessions[node] = _Session(one.session, machine, now + self._wait_s(machine), one.draining)
+        for node, session in self._sessions.items():
+            # A restart may be quicker than the end of the lost session. Later losses do not count for older nodes.
+            if now - session.since < TOGETHER_S:
+                self._sessions[node] = session._replace(
+                    steady_at=session.since + self._wait_s(session.machine)
+                )
         self._steady_at = {node: one.steady_at for node, one in self._sessions.items()}
         self._forget_steady(now)
 

@@ -717,12 +717,12 @@ class Shard:
             return
         if self.is_open:
             one.release()
+        elif calls:  # the move waits for them, so they wait for no other sender
+            one.release(partial(_precedes_any, calls))
         elif passing := self._passing(one.key):
             self._served = self._served or {}
             self._served[one.key] = True
-            one.release(lambda message: message in passing or _precedes_any(calls or [], message))
-        elif calls:
-            one.release(partial(_precedes_any, calls))
+            one.release(passing.__contains__)
         else:
             one.hold()
         if self._jobs_held:

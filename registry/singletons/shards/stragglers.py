@@ -67,7 +67,7 @@ class Stragglers:
         return max((at for at in starts if self._first_look < at <= self._counts_until), default=-inf)
 
     def passing(self, key: bytes, waiting: Iterable[Message]) -> set[Message]:
-        """Of the messages that wait for a key, return the calls that are not slow or behind a slow message of their sender, and that sender's earlier casts."""
+        """Of the messages that wait for a key, return the calls that are not slow or behind a slow message of their sender, and the casts before them."""
         if key in self._round and self._round[key].goes_on():
             return set()
         quick: list[Message] = []
@@ -77,10 +77,9 @@ class Stragglers:
                 barriers.setdefault((one.origin.router, one.origin.sender), one)
             else:
                 quick.append(one)
-        last_calls = {(one.origin.router, one.origin.sender): one for one in quick if self.may_pass(one)}
-        if not (last_calls and any(one.goes_on() for one in self._round.values())):
-            return set()
-        return {one for one in quick if self.may_pass(one) or any(map(one.precedes, last_calls.values()))}
+        while quick and not self.may_pass(quick[-1]):
+            quick.pop()
+        return set(quick) if quick and any(one.goes_on() for one in self._round.values()) else set()
 
     def may_pass(self, message: Message) -> bool:
         """Whether it is a call that is not slow. Only such a message lets others pass."""

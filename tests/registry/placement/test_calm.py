@@ -185,3 +185,11 @@ def test_a_worker_that_keeps_crashing_leaves_the_others_of_its_machine_steady():
         calm.members_changed(steady | {"b": member("b", session=crash, hostname="web")}, now, bool)
         assert not crash or list(calm.closed_to("c", now)) == ["b"]
         calm.members_changed(steady, now + 29, bool)
+
+
+def test_a_restart_that_is_quicker_than_the_end_of_the_lost_session_waits_too():
+    old, new = member("b", hostname="web"), member("c", hostname="web")
+    calm = calm_with(old)
+    calm.members_changed({"a": member("a"), "b": old, "c": new}, 100, bool)
+    calm.members_changed({"a": member("a"), "c": new}, 102, bool)
+    assert calm.closed_to("a", 102) == {"c": 100 + STEADY_S}
