@@ -21,6 +21,7 @@ from .backups import Backups, StateBackups
 from .entities import EntityOperations
 from .outbox import OutboxOperations
 from .reports import Reporting, Reports, name_operations
+from .shed import shed_step
 from .story_operations import StoryOperations
 
 if TYPE_CHECKING:
@@ -220,8 +221,6 @@ class Operations:
         return await registry.count(prefix) + await registry.count(prefix, scope="available")
 
     async def _shed(self, args: Any) -> object:
-        from .shed import shed_step
-
         prefix, limit, is_first, with_total = args
         registry = self._parts.registry
         return await shed_step(

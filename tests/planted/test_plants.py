@@ -42,7 +42,6 @@ from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.registry import Claim, Name
-from quorate.registry.names.strong import StrongNames
 from quorate.registry.records.keys import OWNERS
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.singletons.shards.site import Site
@@ -300,14 +299,22 @@ def a_name_cannot_be_had_without_a_quorum() -> bool:
 
 
 def a_dead_owners_name_is_removed() -> bool:
-    removed: list[bytes] = []
-    registry = SimpleNamespace(
-        _forget=lambda key, claim: True,
-        _removals=SimpleNamespace(add=lambda key, fence, session: removed.append(key)),
-    )
-    claim = Claim("name", Pid("n", 1, 1), 5, cast(Session, SimpleNamespace(id=7)), 7)
-    StrongNames._give_up(cast(StrongNames, registry), b"key", claim)
-    return removed == [b"key"]
+    async def idle(process):
+        await process.receive()
+
+    async def main() -> bool:
+        async with Simulation(nodes=1) as sim:
+            node = sim.node("n1")
+
+            async def end() -> bool:
+                claim = await node.registry.register("name", node.spawn(idle))
+                node.exit(claim.pid, "kill")
+                await asyncio.sleep(1)
+                return await node.store.get(claim.key) is None
+
+            return await sim.start("n1", end())
+
+    return simulate(main)
 
 
 def a_replacer_waits_for_the_former_claim() -> bool:
