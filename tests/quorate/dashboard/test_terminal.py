@@ -54,7 +54,7 @@ async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failu
         "store": "behind fsync log snapshot free disk",
         "drain": "Do not drain a",
         "pools": "There are no pools.",
-        "names": "name kind host process id fence age waiters waited",
+        "names": "name kind node process id fence age waiters waited",
     }
     for view, key in KEYS.items():
         shown = await terminal.shows(key)
