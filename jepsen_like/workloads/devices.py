@@ -284,5 +284,5 @@ def _pairs(members: list[GroupMember]) -> list[tuple[object, object]]:
 
 def _report_error(context: RunContext, ended: asyncio.Future[None]) -> None:
     error = None if ended.cancelled() else ended.exception()
-    if error is not None and not isinstance(error, NodeDied):
+    if error is not None and not isinstance(error, NodeDied | StoreStopped):  # its node has ended
         context.surprise("a gateway", error)
