@@ -31,6 +31,13 @@ def is_in_open_shard(server: object) -> bool:
     return runtime is not None and isinstance(runtime.keeper, Activation) and runtime.keeper.shard.is_open
 
 
+def origin_of_state(server: object) -> dict[str, object]:
+    """During `take_over`: the fence of the ownership in which this object starts, and whether its state comes from memory."""
+    runtime = runtime_of(server)
+    assert runtime is not None and isinstance(runtime.keeper, Activation)
+    return {"ownership": runtime.keeper.shard.lease.fence, "from_memory": runtime.keeper.is_from_memory}
+
+
 def has_own_work(exports: Iterable[object]) -> bool:
     """Whether an application has a job or a loop, which works without a message."""
     kinds: list[object] = []

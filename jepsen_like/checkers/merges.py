@@ -138,6 +138,7 @@ class _Holdings:
         self.leaseless: list[
             tuple[Op, set[Change]]
         ] = []  # the latest pulses without a lease, with the memory
+        self.starts: dict[str, Op] = {}  # by key: the latest
         self._pulse_s = -inf  # of the last one, if that has written
         self._able_since_s = inf
 
@@ -170,9 +171,16 @@ class _Holdings:
         self._pulse_s = -inf
         return changes
 
-    def take_back(self, start: Op) -> None:
+    def earlier_fence(self, start: Op) -> int | None:
+        """If a new instance goes on from the memory of the last one, in the same ownership, return the fence of that one."""
+        last, self.starts[key_of(start)] = self.starts.get(key_of(start)), start
+        if last is None or not start.value.get("from_memory"):
+            return None
+        return last.value["fence"] if last.value.get("ownership") == start.value["ownership"] else None
+
+    def take_back(self, key: str, fence: int) -> None:
         """If a move is called off, the same ownership takes its state over again. That state was neither parked nor saved."""
-        same = start.key, start.value["fence"], "move"
+        same = key, fence, "move"
         self.handed = [
             (note, changes)
             for note, changes in self.handed
@@ -296,12 +304,13 @@ class _Trail:
             case "taken over":
                 node.living[key] = set()
                 node.unsaved_since_s.pop(key, None)
-                node.take_back(note)
+                earlier = node.earlier_fence(note)
+                node.take_back(key, earlier or value["fence"])
                 if value.get("saves_first"):
                     self._saves_first.add(key)
                 self._hold(note)
                 self._starts.setdefault(value["fence"], note)
-                self._taken.setdefault((key, value["fence"]), changes)
+                self._taken.setdefault((key, value["fence"]), changes if earlier is None else set())
                 self._save_merges(note)
                 self._require_undone(note)
                 self._require_first_states(note)

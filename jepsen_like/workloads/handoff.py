@@ -28,7 +28,7 @@ from quorate.jepsen_like.checkers.merges import check_merges
 from quorate.jepsen_like.checkers.restarts import check_restarts
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
-from quorate.jepsen_like.simulation import SimEvent, Stream
+from quorate.jepsen_like.simulation import NodeIsDown, SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, Parked, SingletonConflict, SingletonError
@@ -430,7 +430,8 @@ class HandoffWorkload(SingletonsWorkload):
         used = [str(op.key) for op in context.history if op.f == "act" and op.key in KEYS]
         for node in context.nodes if used else ():
             if _check_arrivals(context.history).outcome == "unknown":
-                await context.on(node, self._fetch, used[0])
+                with suppress(NodeIsDown):  # its disk is lost
+                    await context.on(node, self._fetch, used[0])
 
     async def _fetch(self, context: RunContext, node: str, key: str) -> None:
         here = context.node(node)

@@ -14,7 +14,7 @@ from quorate.consensus import StoreError
 from quorate.core import DecodeError, Pid, QuorateError, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.nemesis.cuts import SUCCESSOR
-from quorate.jepsen_like.observers import ShardObserver, is_in_open_shard
+from quorate.jepsen_like.observers import ShardObserver, is_in_open_shard, origin_of_state
 from quorate.jepsen_like.simulation import Stream
 from quorate.node import Node
 from quorate.registry import Parked, Versioned
@@ -124,7 +124,7 @@ class Tally(Drawn):
         for tie in self.shape.ties:
             self._acquire(tie)
         facts = {"saves_first": self.shape.saves_before_replies, "session": self._session}
-        self._tell("taken over", ids=self._ids[:], merges=self._merges[:], **facts)
+        self._tell("taken over", ids=self._ids[:], merges=self._merges[:], **facts, **origin_of_state(self))
         if (
             self.around.cut_off.pop(self.name, self.pid.node) != self.pid.node
             and self.shape.is_slow_to_restart

@@ -1570,6 +1570,29 @@ def test_a_move_that_is_called_off_restarts_an_object_that_has_terminate():
     simulate(main)
 
 
+@pytest.mark.parametrize("style", [Merges, Releases])
+def test_a_move_that_is_called_off_does_not_put_off_a_save(style):
+    async def main():
+        async with staged([one := subjects_of(type("Later", (style,), {"state_version": 1}))[0]]) as stage:
+            one_cls, one.cls = (
+                one.cls,
+                type(
+                    "Earlier", (one.cls,), {"state_version": 0, "__module__": "shop", "__qualname__": one.key}
+                ),
+            )
+            stage.export(nodes=[THIRD])
+            await stage.start(THIRD)
+            await stage.tell("add")
+            await stage.sim.start(CLIENT, stage.singletons.move(one.key, stage.sim.full(THIRD)))
+            await stage.sim.run_for(SAVE_S + 1)
+            stage.sim.kill(FIRST)
+            one.cls = one_cls
+            await stage.sim.run_for(30)
+            assert await stage.call(one, "read") == {"n": 1}
+
+    simulate(main)
+
+
 class Blocks(quorate.Singleton[int]):
     """It keeps no state."""
 

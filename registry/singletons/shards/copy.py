@@ -382,6 +382,11 @@ class Copy:
             self._is_planned = True
             site.saves.plan(self, self._every_s or SAVE_S)
 
+    def save_first_copy(self) -> None:
+        """The object goes on from its memory. Its changes are older than this copy, so they do not wait again."""
+        if self._is_dirty:
+            self._lease.site.saves.plan(self, 0.0)
+
     def _note_progress(self) -> None:
         """What is still unsaved is new."""
         self._lease.site.saves.unsaved.pop(self, None)

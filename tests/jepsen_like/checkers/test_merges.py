@@ -162,6 +162,23 @@ def test_the_state_of_a_move_that_was_called_off_is_only_in_memory(cause, fence,
     assert (checked(notes, []).problems == ()) == is_excused
 
 
+@pytest.mark.parametrize(
+    ("ownership", "from_memory", "is_excused"), [(1, True, True), (1, False, False), (2, True, False)]
+)
+def test_only_a_new_instance_of_the_same_ownership_may_begin_with_an_unsaved_state(
+    ownership, from_memory, is_excused
+):
+    notes = [
+        tally("taken over", ids=(), ownership=1),
+        tally("added"),
+        tally("handed over", cause="move"),
+        tally("taken over", fence=2, ownership=ownership, from_memory=from_memory),
+        tally("added", fence=2, ids=(2,)),
+        KILL,
+    ]
+    assert (checked(notes, []).problems == ()) == is_excused
+
+
 ABLE, FAILING, LEASELESS = pulse(), pulse(has_written=False), pulse(has_written=False, has_lease=False)
 PAUSED = "idle", None, None
 
