@@ -223,7 +223,8 @@ def test_a_commit_of_unknown_outcome_ends_with_one_owner_who_has_the_state(lost:
             if lost == "reply":
                 next_write(store, CHECKPOINTS, "succeeds", before=store.lose_next_reply)
             else:
-                next_write(store, CHECKPOINTS, "is lost", times=inf)
+                successor = singles.full(target).encode()
+                next_write(store, OWNERS, "is lost", only=lambda op: successor in op.value, times=inf)
             ref = await ledger(singles, third)
             await singles["a"].move("x", singles.full(target))
             await singles.clock.pass_time(0.3)
