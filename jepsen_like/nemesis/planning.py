@@ -22,6 +22,7 @@ from typing import NamedTuple
 from quorate.consensus import Timing
 from quorate.jepsen_like.simulation import Stream
 
+from .cuts import ONLY_CUTS_CHANCE, long_cuts
 from .fault import Fault, Moment, Plan
 from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
 from .scenes import LAGGING_LEADER, LOST_RELAY, SCENES, Step
@@ -106,6 +107,7 @@ def plan(
     database: bool = False,
     aimed: bool = False,
     moments: Sequence[str] = (),
+    long_cuts_at: str = "",
     fault_s: float | None = None,
 ) -> Plan:
     """Return a random plan for a run of `time_s` seconds, with no faults in the last `calm_s` of them.
@@ -115,7 +117,9 @@ def plan(
     is two session lifetimes, but at most a quarter of the time. The plan has at least one fault. Raises `PlanError` if
     no kind remains, or if there is no time for a fault. With `database`, the kinds of that group exist too.
     With `aimed`, some more faults wait for the library's marks. Still more wait for `moments`, which are names of the
-    application's own `reachable`. `fault_s` is the length of the faults that wait for no moment.
+    application's own `reachable`. With such a name in `long_cuts_at`, the plan also has the faults of `cuts.py`, even in the calm time,
+    and sometimes no others.
+    `fault_s` is the length of the faults that wait for no moment.
     """
     timing = timing or Timing.lan()
     lifetime_s = timing.session_ttl_s
@@ -151,6 +155,9 @@ def plan(
     can_lose_relay = aimed and len(nodes) > 3 and all(step.kind in usable for step in LOST_RELAY)
     if can_lose_relay and rng.chance(LOST_RELAY_CHANCE):
         faults += stage(rng, LOST_RELAY, tuple(nodes), timing, begin_s, end_s)
+    faults = tuple(sorted(faults, key=lambda fault: fault.at_s))
+    if long_cuts_at and (cuts := long_cuts(rng, nodes, usable, time_s, lifetime_s, long_cuts_at)):
+        faults = cuts if fault_s is None and rng.chance(ONLY_CUTS_CHANCE) else faults + cuts
     return tuple(sorted(faults, key=lambda fault: fault.at_s))
 
 

@@ -17,7 +17,6 @@ from quorate.core import ConfigError, QuorateError
 from quorate.core.values.passwords import without_password
 from quorate.jepsen_like.json_values import read_json
 from quorate.jepsen_like.nemesis import KINDS, Fault, Plan, PlanError, dump_plan, parse_plan, plan, select
-from quorate.jepsen_like.nemesis.cuts import ONLY_CUTS_CHANCE, long_cuts
 from quorate.jepsen_like.nemesis.kinds import LOSSY, SIM_KINDS
 from quorate.jepsen_like.nemesis.outages import Grace, with_outages
 from quorate.jepsen_like.nemesis.owner_plans import COVERED, THEMES, owner_plan
@@ -260,8 +259,7 @@ class RunSpec:
         """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`.
 
         Without `lossy`, a kind that loses acknowledged writes must be selected by its own name.
-        Some faults wait for the jobs and loops among `exports`. `moments` are those of `plan`.
-        With such a name in `long_cuts_at`, there are also the faults of `cuts.py`, even in the calm time, and sometimes no others.
+        Some faults wait for the jobs and loops among `exports`. The other arguments are those of `plan`.
         """
         if self.faults == "none":
             return ()
@@ -282,23 +280,23 @@ class RunSpec:
         if not kinds:
             raise PlanError(f"the faults {self.faults!r} have no effect here; {hint}")
         timing = times_of(Preset(self.preset)).timing
-        rng = Stream(self.seed, f"plan {self.attempt}" if self.attempt else "plan")
-        general = plan(
-            rng,
-            nodes=self.names,
-            kinds=kinds,
-            time_s=self.time_s,
-            timing=timing,
-            database=self.store == SQL,
-            aimed=self.fault_s is None,
-            moments=moments,
-            fault_s=self.fault_s,
-        )
-        only_cuts = False
-        if long_cuts_at:
-            cuts = long_cuts(rng, self.names, kinds, self.time_s, timing.session_ttl_s, long_cuts_at)
-            only_cuts = bool(cuts) and self.fault_s is None and rng.chance(ONLY_CUTS_CHANCE)
-            general = tuple(sorted(cuts if only_cuts else general + cuts, key=lambda fault: fault.at_s))
+
+        def planned(cuts_at: str) -> Plan:
+            return plan(
+                Stream(self.seed, f"plan {self.attempt}" if self.attempt else "plan"),
+                nodes=self.names,
+                kinds=kinds,
+                time_s=self.time_s,
+                timing=timing,
+                database=self.store == SQL,
+                aimed=self.fault_s is None,
+                moments=moments,
+                long_cuts_at=cuts_at,
+                fault_s=self.fault_s,
+            )
+
+        general = planned(long_cuts_at)
+        only_cuts = bool(long_cuts_at) and any(fault not in general for fault in planned(""))
         faults = self._at_owners(general, kinds, moments, exports) if self.aims_at_owners else general
         if only_cuts or self.grace is None or not self.grace.seconds or self.fault_s is not None:
             return faults
