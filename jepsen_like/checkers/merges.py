@@ -138,6 +138,7 @@ class _Holdings:
         self.leaseless: list[
             tuple[Op, set[Change]]
         ] = []  # the latest pulses without a lease, with the memory
+        self.handed_unsaved_s: dict[str, dict[Change, float]] = {}  # what that had at the last stop
         self.starts: dict[str, Op] = {}  # by key: the latest
         self._pulse_s = -inf  # of the last one, if that has written
         self._able_since_s = inf
@@ -309,6 +310,8 @@ class _Trail:
                 if value.get("saves_first"):
                     self._saves_first.add(key)
                 self._hold(note)
+                if earlier is not None:  # its changes are as old as before
+                    node.unsaved_since_s.setdefault(key, {}).update(node.handed_unsaved_s.pop(key, {}))
                 self._starts.setdefault(value["fence"], note)
                 inherited = changes if earlier is None else self._taken.get((key, earlier), set())
                 self._taken.setdefault((key, value["fence"]), inherited)
@@ -327,7 +330,7 @@ class _Trail:
                     self._taken[key, value["fence"]] = set()
             case "handed over":
                 node.handed.append((note, changes))
-                node.unsaved_since_s.pop(key, None)
+                node.handed_unsaved_s[key] = node.unsaved_since_s.pop(key, {})
             case "undone":
                 self.undone.update(dict.fromkeys(changes, note))
             case "saved":

@@ -183,6 +183,12 @@ ABLE, FAILING, LEASELESS = pulse(), pulse(has_written=False), pulse(has_written=
 PAUSED = "idle", None, None
 
 
+def test_moves_that_are_called_off_do_not_put_off_the_duty_to_save():
+    called_off = [tally("handed over", cause="move"), tally("taken over", ownership=1, from_memory=True)]
+    notes = [tally("taken over", ids=(), ownership=1), tally("added"), *[ABLE, *called_off] * 12, KILL]
+    assert checked(notes, [], gap_s=0.3).problems
+
+
 @pytest.mark.parametrize(
     ("notes", "is_excused"),
     [
